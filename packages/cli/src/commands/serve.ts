@@ -81,6 +81,7 @@ async function confirmAndRestore(
 ): Promise<void> {
   const { describeSource, isFirstJump, restore: restoreFrom, salvageLines } = await import('@conclave/server/internal/serve');
   const facts = await describeSource(source, dataDir);
+  if (source.isSalvage === true && facts.problem !== null) throw new Failure('failed', facts.problem);
   for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
   if (facts.keys === 0)
     cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster. If you expect data, name another backup');

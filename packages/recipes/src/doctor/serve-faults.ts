@@ -68,7 +68,8 @@ function stateFaults({ address, state, message }: MachineInfo): Fault[] {
     return [{ ...fault, code: 'machine-waiting', title: `The machine ${address} is waiting`, cure }];
   }
   if (state !== 'stopped') return [];
-  const cure = 'Do what the evidence says. If the machine has left for good, end conclave serve there, and take it off the list of peers.';
+  const cure =
+    'Do what its message says: "conclave status" shows all of it. If the machine has left for good, end conclave serve there, and take it off the list of peers.';
   return [{ ...fault, code: 'machine-stopped', title: `The machine ${address} has stopped, and needs a person`, cure }];
 }
 
