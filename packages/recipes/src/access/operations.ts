@@ -255,7 +255,7 @@ export class AccessOperations {
    * ```ts
    * import { operations } from '@conclave/recipes/operations';
    *
-   * console.log((await operations(client).access.elsewhere('ada')).places); // such as: in the namespace "staging/"
+   * console.log((await operations(client).access.elsewhere('ada')).places); // null
    * ```
    */
   async elsewhere(
