@@ -155,7 +155,11 @@ export const serverMutants: readonly Mutant[] = [
     origin: 'rows of a new format are committed while FORMAT still admits an older release',
     edits: [
       server('upkeep/format-keeper', '        if (format === 2) await mark.raise();\n', ''),
-      server('upkeep/format-keeper', 'if (format === 1) await mark.lower();', 'await (format === 1 ? mark.lower() : mark.raise());'),
+      server(
+        'upkeep/format-keeper',
+        'if (format === 1 && isDurable) await mark.lower();',
+        'await (format === 1 ? mark.lower() : mark.raise());',
+      ),
     ],
     finders: [unit('member/data-format'), simulatedWith('format-changes', 10)],
   },

@@ -109,8 +109,8 @@ export class FormatKeeper {
           continue;
         }
         if (format === 2) await mark.raise();
-        await indexer.setFormat(format);
-        if (format === 1) await mark.lower();
+        const isDurable = await indexer.setFormat(format);
+        if (format === 1 && isDurable) await mark.lower();
         this.#retries.reset();
       } catch (error) {
         if (this.#isStopped) break;

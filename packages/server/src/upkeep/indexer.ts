@@ -76,14 +76,18 @@ export class Indexer {
   }
 
   /**
-   * Converts the rows to a format. Resolves once the state is durably in it, or when another format is asked for before that. A
+   * Converts the rows to a format. Resolves with true once the state is durably in it, or with false if another is asked for first. A
    * conversion to format 2 goes on afterwards. A snapshot that arrives later brings its own format.
    */
-  async setFormat(format: DataFormat): Promise<void> {
+  async setFormat(format: DataFormat): Promise<boolean> {
     const { mvcc, store } = this.#options;
     this.#wantedFormat = format;
-    await this.#until(() => this.#wantedFormat !== format || (mvcc.index.format === format && mvcc.index.convertsTo !== 1));
+    const hasFormat = (): boolean => mvcc.index.format === format && mvcc.index.convertsTo !== 1;
+    await this.#until(() => this.#wantedFormat !== format || hasFormat());
+    // A conversion that ends during the flush is not durable yet.
+    const isReached = hasFormat();
     await store.flush();
+    return isReached;
   }
 
   /** Resolves a {@link setFormat} that waits for another format than this. */
