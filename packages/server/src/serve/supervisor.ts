@@ -574,8 +574,10 @@ export class Supervisor {
 
   /** Notes a failure that healing cures, and throws any other. */
   async #onFailure(error: unknown, isDamage: boolean = false): Promise<void> {
+    const has = (code: string): boolean => hasCode(error, code) || (isError(error) && hasCode(error.cause, code));
     if (error instanceof MemberRemovedError) this.#isRemoved = true;
-    else if (hasCode(error, 'log-diverged') || (isError(error) && hasCode(error.cause, 'log-diverged'))) this.#hasDiverged = true;
+    else if (has('log-diverged')) this.#hasDiverged = true;
+    else if (has('log-too-short')) this.#damage = oldDisk;
     else if (isDamage || showsDamage(error)) this.#damage = `its data is damaged: ${messageWithCauses(error)}`;
     else {
       // Old disks that have caught up can break an invariant of Raft. The marks show them at the next start.
