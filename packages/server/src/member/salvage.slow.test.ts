@@ -143,6 +143,10 @@ test('leaves a store without users open after damage in one row of meta', async 
   expect(await salvaged(damaged(stopped, 'appliedTerm'))).toMatchObject({ values, areUsersLost: false, auth: { isEnabled: false } });
 });
 
+test('locks a store that has neither sums nor users, because both may be lost', async () => {
+  expect(await salvaged(damaged(stopped, 'hashes'))).toMatchObject({ values, areUsersLost: true, auth: { isEnabled: true } });
+});
+
 test('applies the writes that are only in the write-ahead log', async () => {
   expect(readFileSync(databaseOf(killed)).includes('logged')).toBe(false);
   expect(await salvaged(damaged(killed, 'outdated'))).toMatchObject({ ...whole, values: { last: 'logged' } });

@@ -167,7 +167,7 @@ class CommitSalvage {
       return true;
     // An old page may have old users, even beside the latest index: a commit copies the page that it finds.
     if (metaCondition === 'damaged' || !lacksSums) return false;
-    if (stored.length === 0) return true;
+    // Without sums, a store that never had users looks like one whose pages of users and of sums were both lost.
     if (!meta.has(textOf(revisionKey))) return false;
     const auth = readAuthState(this.#backend);
     const expected = [...authRows(auth).map(({ key }) => key), ...auth.users.map(({ name }) => namedKey('since', name))];
