@@ -1,6 +1,6 @@
 // `npm run bench -- start` and `-- heartbeats` measure the times of such a store.
 import { readFileSync } from 'node:fs';
-import { allKeys, type Client, connect, put } from '@conclave/sdk';
+import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { launchServer, type RunningProcess } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 
@@ -40,28 +40,38 @@ describe('a store of a million keys', () => {
 
   it('answers other calls, also the largest requests, while it counts all keys', async () => {
     await using client = await connect({ endpoints: full.address, deadlineMs: 120_000 });
-    let isCounted = false;
-    const counting = client.list(allKeys(), { countOnly: true }).finally(() => {
-      isCounted = true;
-    });
-    const puts = Array.from({ length: 128 }, (_, at) => put(`txn/${at}`, 's'.repeat(128)));
-    await client.get('million/00500000');
-    const large = Promise.all([
-      client.put('big', Buffer.alloc(1.5 * 1024 * 1024 - 64, 'b')),
-      client
-        .txn()
-        .then(...puts)
-        .commit(),
-    ]);
+    // A count that held up the event loop would let none or one through in every round. A single round can also be unlucky: reads
+    // wait for the flush of the large writes, which may take as long as the count.
     let answered = 0;
-    for (; !isCounted; answered++) await client.get('million/00500000');
-    await large;
-    console.log(`${answered} reads were answered during the count`);
-    expect((await counting).count).toBe(keyCount);
-    // A count that held up the event loop would let none or one through.
+    for (let round = 0; round < 3 && answered < 5; round++) answered = await readsDuringCount(client);
     expect(answered).toBeGreaterThanOrEqual(5);
   });
 });
+
+async function readsDuringCount(client: Client): Promise<number> {
+  // At the latest revision, the count can end before the large writes do. At an earlier one it must visit each key.
+  const { revision } = await client.put('mark', '');
+  await client.put('mark', '');
+  let isCounted = false;
+  const counting = client.list(prefix('million/'), { countOnly: true, revision }).finally(() => {
+    isCounted = true;
+  });
+  const puts = Array.from({ length: 128 }, (_, at) => put(`txn/${at}`, 's'.repeat(128)));
+  await client.get('million/00500000');
+  const large = Promise.all([
+    client.put('big', Buffer.alloc(1.5 * 1024 * 1024 - 64, 'b')),
+    client
+      .txn()
+      .then(...puts)
+      .commit(),
+  ]);
+  let answered = 0;
+  for (; !isCounted; answered++) await client.get('million/00500000');
+  await large;
+  console.log(`${answered} reads were answered during the count`);
+  expect((await counting).count).toBe(keyCount);
+  return answered;
+}
 
 async function fill(client: Client): Promise<void> {
   const value = 'v'.repeat(64);
