@@ -15,6 +15,7 @@ export function counterCheck(world: World): RecipeCheck {
     if (value < least) world.findings.add('count-lost', `the counter is ${value}, but must be at least ${least}`);
   };
   return {
+    outgrowsQuota: true,
     start: (process) =>
       repeating(process, {
         loops: 3,

@@ -1,4 +1,4 @@
-import { type ConclaveServer, MemberRemovedError, startServer } from '@conclave/server';
+import { type ConclaveServer, MemberRemovedError, type PeerNetwork, startServer } from '@conclave/server';
 import type { Random } from '@conclave/testing';
 import { type DiskOperation, Machine, SimulatedBackend, SimulatedDisk } from '@conclave/testing/simulation';
 import { storedFormat } from '../../packages/server/src/mvcc/format-converter.ts';
@@ -35,6 +35,10 @@ export class Member {
   isRemoved = false;
   /** Set while an operator removes the member. It may then end by itself. */
   isUnwanted = false;
+  /** Set while the member stays down after the faults have ended. */
+  #isKeptDown = false;
+  #id: bigint | undefined;
+  #hasQuota = true;
   readonly #world: World;
   readonly #plan: Plan;
   readonly #findings: Findings;
@@ -96,12 +100,26 @@ export class Member {
   /** Starts the member, and restarts it whenever it ends, until {@link retire}. */
   start(): void {
     this.#isWanted = true;
+    this.#isKeptDown = false;
     this.#start();
   }
 
   /** Does not restart the member when it ends. */
   retire(): void {
     this.#isWanted = false;
+  }
+
+  /** Cuts the power, and leaves the member down until {@link start}. */
+  keepDown(): void {
+    this.retire();
+    this.#isKeptDown = true;
+    this.crash('power', 0);
+  }
+
+  /** Restarts the member with the default quota. */
+  raiseQuota(): void {
+    this.#hasQuota = false;
+    this.crash('process', 100);
   }
 
   /** Kills the process, or cuts the power of the machine. Restarts the member after `downMs`. */
@@ -170,8 +188,8 @@ export class Member {
 
   #start(): void {
     if (!this.#isWanted || this.isUp || this.isRemoved) return;
-    const { calls, peers, plan } = this.#world;
-    const quota = plan.quotas[this.#world.numberOf(this.name) - 1];
+    const { calls, plan } = this.#world;
+    const quota = this.#hasQuota ? plan.quotas[this.#world.numberOf(this.name) - 1] : undefined;
     this.failedAt = undefined;
     this.willFailSync = false;
     this.#hasDiskFault = this.isDiskFull;
@@ -187,7 +205,7 @@ export class Member {
       name: this.name,
       runtime,
       network: calls.networkOf(this.machine),
-      peerNetwork: peers.networkOf(this.machine),
+      peerNetwork: this.#peerNetwork(),
       peerUrls: [this.peerUrl],
       initialCluster: this.#membership.initialCluster,
       initialClusterState: this.#membership.state,
@@ -208,6 +226,24 @@ export class Member {
         if (isCurrent()) this.#onStartFailed(cause);
       },
     );
+  }
+
+  /**
+   * Reports members that are kept down as disconnected, as TCP does. The simulated network has no connections, so the leader would
+   * never clear the alarm that such a member has raised about its disk.
+   */
+  #peerNetwork(): PeerNetwork {
+    const { members, peers } = this.#world;
+    const network = peers.networkOf(this.machine);
+    const connectedSince = (id: bigint): number | undefined =>
+      members.some((member) => member.#isKeptDown && member.#id === id) ? undefined : Number.NEGATIVE_INFINITY;
+    return {
+      ...network,
+      open: async (self) => {
+        this.#id = self.id;
+        return Object.assign(await network.open(self), { connectedSince });
+      },
+    };
   }
 
   #onFailed(cause: unknown): void {

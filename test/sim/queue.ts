@@ -29,6 +29,7 @@ interface Item {
  * consumer at a time and each attempt once, with rising tokens, that the queue stays within its limit, and that it drains.
  */
 export class QueueCheck implements RecipeCheck {
+  readonly outgrowsQuota = true;
   readonly #world: World;
   readonly #items = new Map<number, Item>();
   readonly #processes = new Set<ClientProcess>();

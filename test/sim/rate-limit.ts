@@ -19,7 +19,7 @@ interface Take {
 /** Holds the tokens of every span of time against the formula of the guide. Without faults, all get tokens, and the fleet most of its limit. */
 export function rateLimitCheck(world: World): RecipeCheck {
   const takes: Take[] = [];
-  const starts: { readonly process: ClientProcess; readonly at: number; reportedAt: number }[] = [];
+  const starts: { readonly process: ClientProcess; readonly at: number; readonly offset: number; reportedAt: number }[] = [];
   const offsets = { least: Number.POSITIVE_INFINITY, most: Number.NEGATIVE_INFINITY };
   const now = (): number => world.time.monotonic();
   const noteClocks = (): void => {
@@ -30,7 +30,7 @@ export function rateLimitCheck(world: World): RecipeCheck {
   };
   return {
     start(process) {
-      const start = { process, at: now(), reportedAt: Number.POSITIVE_INFINITY };
+      const start = { process, at: now(), offset: process.runtime.wall() - now(), reportedAt: Number.POSITIVE_INFINITY };
       starts.push(start);
       let onCredit = 0;
       const { client, random } = process;
@@ -68,11 +68,16 @@ export function rateLimitCheck(world: World): RecipeCheck {
     },
     async finish() {
       const perStart = Math.min(((offsets.most - offsets.least) * limit) / perMs, limit + world.plan.clients * batch);
+      // A clock that is ahead has had its effect once its first report is in the bucket. A clock that is behind backdates its reports,
+      // which drain too early when another process reads them.
+      const effects = starts.map(({ process, at, offset, reportedAt }) => ({
+        at,
+        endsAt: offset < offsets.most - 1 ? nextReport(takes, reportedAt, process) : reportedAt,
+      }));
       for (const [first, { at: from }] of takes.entries()) {
         const processes = new Set<ClientProcess>();
         const offline = new Set<ClientProcess>();
-        // The clock of a start has had its effect once its first report is in the bucket.
-        const fresh = starts.filter(({ reportedAt }) => reportedAt >= from);
+        const fresh = effects.filter(({ endsAt }) => endsAt >= from);
         let taken = 0;
         for (const { at, amount, by, isOffline } of takes.slice(first)) {
           taken += amount;
@@ -90,4 +95,16 @@ export function rateLimitCheck(world: World): RecipeCheck {
       }
     },
   };
+}
+
+/** Returns the first time after `from` by which another process must have reported, because it has taken more than a batch. */
+function nextReport(takes: readonly Take[], from: number, process: ClientProcess): number {
+  const sums = new Map<ClientProcess, number>();
+  for (const { at, amount, by, isOffline } of takes) {
+    if (at < from || isOffline || by === process) continue;
+    const sum = (sums.get(by) ?? 0) + amount;
+    if (sum > batch) return at;
+    sums.set(by, sum);
+  }
+  return from;
 }

@@ -13,6 +13,11 @@ export interface Activity {
 
 /** Specification of a recipe, for one run. Adds each violation to `world.findings`. */
 export interface RecipeCheck {
+  /**
+   * Set if the recipe writes with `once`. Each such write leaves a key for up to ten minutes, so live keys can fill the tiny quotas of
+   * a run, and compaction cannot help. The operator then raises the quotas when the faults end.
+   */
+  readonly outgrowsQuota?: boolean;
   /** Called for each new process of a client. */
   start(process: ClientProcess): Activity;
   /** Called when the faults have ended and the cluster serves, while the processes still work. Has 120 simulated seconds. */

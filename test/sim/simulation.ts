@@ -170,10 +170,8 @@ class Simulation {
     const outsideCount = this.#faults.replacement?.isUnderWay === true ? 0 : random.below(outsideMost + 1);
     const shuffled = members.map((member) => ({ member, by: random.next() })).toSorted((a, b) => a.by - b.by);
     this.#outside = shuffled.slice(0, outsideCount).map(({ member }) => member);
-    for (const member of this.#outside) {
-      member.retire();
-      member.crash('power', 0);
-    }
+    for (const member of this.#outside) member.keepDown();
+    if (this.#plan.quotas.length > 0 && this.#check?.outgrowsQuota === true) for (const member of members) member.raiseQuota();
   }
 
   /** Waits until each of the members accepts a write and returns it in a read. */
