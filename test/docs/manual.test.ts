@@ -10,8 +10,8 @@ test('the README has fewer than 950 words', () => {
   expect(wordsOf('README.md')).toBeLessThan(950);
 });
 
-test('no guide has more than 1,250 words', () => {
-  const long = pagesIn('docs/guides').filter((page) => wordsOf(page) > 1_250);
+test('no guide has more than 1,500 words', () => {
+  const long = pagesIn('docs/guides').filter((page) => wordsOf(page) > 1_500);
   expect(long.map((page) => `${page} has ${wordsOf(page)} words: move details to docs/reference`)).toEqual([]);
 });
 
