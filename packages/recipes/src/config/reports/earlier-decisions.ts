@@ -1,4 +1,4 @@
-import { type KeyValue, prefix } from '@conclave/sdk';
+import { isConclaveError, type KeyValue, prefix } from '@conclave/sdk';
 import { Layout, locate, pathIn, placeOf, prefixBelow } from '../storage/layout.ts';
 import { type JsonSchema, jsonSchemaOf } from '../validation/json-schema.ts';
 import { readBySchema } from '../validation/json-schema-validator.ts';
@@ -12,19 +12,25 @@ type Service = Pick<ReporterInit, 'client' | 'names' | 'schema' | 'jsonSchema'>;
 /** Returns a function that tells from the reports of a service how it decided on a transaction. Reads them once, when first asked. */
 export function earlierDecisions(service: Service): WasAccepted {
   const { client, names } = service;
-  // Reports are optional, and so is the permission to read them.
-  const read = async (start: string): Promise<readonly KeyValue[]> => (await client.list(prefix(start)).catch(() => undefined))?.kvs ?? [];
-  let reading: Promise<(readonly KeyValue[])[]> | undefined;
+  const read = (start: string): Promise<readonly KeyValue[] | undefined> =>
+    client.list(prefix(start)).then(
+      ({ kvs }) => kvs,
+      // Reports are optional, and so is the permission to read them.
+      (error: unknown) => (isConclaveError(error, 'permission-denied') || isConclaveError(error, 'compacted') ? [] : undefined),
+    );
+  let reading: Promise<(readonly KeyValue[] | undefined)[]> | undefined;
   return async (change) => {
     reading ??= Promise.all([...reportPrefixes(placeOf(names)), prefixBelow('instance', names.slice(0, 2))].map(read));
-    const [versions = [], reports = [], instances = []] = await reading;
+    const [versions, reports, instances = []] = await reading;
     const { revision, stored, issues } = change;
     const isForInstance = [...stored.values()].some((one) => one.revision === revision && locate(one.key)?.place.layer === 'instance');
-    const processes = (reportsIn(reports, [])[0]?.processes ?? []).filter(
+    const processes = (reportsIn(reports ?? [], [])[0]?.processes ?? []).filter(
       (one) => BigInt(one.revision) >= revision && (!isForInstance || one.instance === names[2]),
     );
     if (processes.some((one) => one.createdAt < revision && one.refusals.some((refusal) => refusal.revision === `${revision}`)))
       return false;
+    // As after a failed read of the history, the valid settings stay in use, and the issue of the invalid one says so.
+    if (versions === undefined || reports === undefined) return true;
     const hasAccepted = (one: ReportedProcess): boolean =>
       !one.refusals.some(({ isOpen }) => isOpen) &&
       !overriddenBy(one, isForInstance ? [] : instances).some((path) => issues.some((issue) => areRelated(issue.path, pathIn(path))));

@@ -1,6 +1,6 @@
 import { join } from 'node:path';
 import { type Config, type ConfigOptions, config } from '@conclave/recipes';
-import { type Client, del, prefix, put } from '@conclave/sdk';
+import { type Client, ConclaveError, del, prefix, put } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
 import { map } from 'rxjs';
@@ -94,6 +94,18 @@ describe('after a price of 10 EUR', () => {
       expect(priceOf(settings)).toBe('1600 EUR, mixed');
     },
   );
+
+  test.each([
+    ['deadline-exceeded', '1600 EUR, mixed'],
+    ['unavailable', '1600 EUR, mixed'],
+    ['permission-denied', '10 EUR'],
+    ['compacted', '10 EUR'],
+  ] as const)('if reading the reports fails with %s, a stricter schema starts with %s', async (code, price) => {
+    await open({ schema: loose, report: true });
+    await write(yen);
+    const list = () => Promise.reject(new ConclaveError({ code, message: 'the read failed', outcome: 'not-applied' }));
+    expect(priceOf(await open({}, Object.assign(await c.client(), { list })))).toBe(price);
+  });
 
   test('a looser schema does not count if it was replaced before the change', async () => {
     for (const schema of [loose, strict]) await c.run((await open({ schema, report: true })).close());
