@@ -1,4 +1,5 @@
 import { type ClusterStatus, type Listing, withoutSecrets } from '@conclave/recipes/operations';
+import { sleep } from '@conclave/sdk';
 import type { FeedContext, FeedDefinition } from './feed.ts';
 import { type FeedRequest, feeds, keptFeeds } from './feeds.ts';
 import { type Known, LastKnown } from './last-known.ts';
@@ -187,11 +188,7 @@ export class Hub {
   }
 
   async #waitWhile(condition: () => boolean): Promise<void> {
-    for (let waits = 0; waits < 10 && condition(); waits++) await this.#sleep(loadingMs);
-  }
-
-  #sleep(ms: number): Promise<void> {
-    return new Promise((resolve) => this.#context.client.runtime.timer(ms, resolve, { background: true }));
+    for (let waits = 0; waits < 10 && condition(); waits++) await sleep(this.#context.client.runtime, loadingMs, { background: true });
   }
 
   /** Returns the empty text while the feed has no answer. */
@@ -227,12 +224,13 @@ export class Hub {
     if (this.#isKeeping) return;
     this.#isKeeping = true;
     const { runtime } = this.#context.client;
-    await this.#sleep(loadingMs);
+    await sleep(this.#context.client.runtime, loadingMs, { background: true });
     await this.untilLoaded();
     do {
       const startedAt = runtime.monotonic();
       for (const request of keptFeeds) if (!this.isClosed && !this.#store.isDown) await this.#readOnce(request);
-      await this.#sleep(Math.min(10 * keepingMs, Math.max(keepingMs, keepingRatio * (runtime.monotonic() - startedAt))));
+      const pauseMs = Math.min(10 * keepingMs, Math.max(keepingMs, keepingRatio * (runtime.monotonic() - startedAt)));
+      await sleep(runtime, pauseMs, { background: true });
     } while (this.#streams.size > 0);
     this.#isKeeping = false;
   }

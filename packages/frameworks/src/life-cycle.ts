@@ -1,5 +1,5 @@
 import { type RegisterOptions, type Registration, register } from '@conclave/recipes';
-import { type Client, sharedByCopies } from '@conclave/sdk';
+import { type Client, sharedByCopies, sleep } from '@conclave/sdk';
 import { addressOf, betterHost } from './address.ts';
 import { invalidArgument } from './errors.ts';
 import { healthFor } from './health-path.ts';
@@ -216,7 +216,7 @@ export class LifeCycle {
     // The caller of `register` has got its error.
     const left = this.#registration?.then((registration) => registration[Symbol.asyncDispose]()).catch(() => undefined);
     // A load balancer needs this time too, also if the service is not registered or the store is down.
-    const noticed = new Promise<void>((resolve) => this.#client.runtime.timer(this.#drainMs, resolve));
+    const noticed = sleep(this.#client.runtime, this.#drainMs);
     await Promise.race([Promise.all([left, noticed]), limits.timeUp]);
     const cut: (string | undefined)[] = [];
     for (const requests of this.#servers) cut.push(await requests.finish(limits));

@@ -1,7 +1,7 @@
 import { Server as HttpServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import type { Http2Session, IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import { Server, type Socket } from 'node:net';
-import type { Client } from '@conclave/sdk';
+import { type Client, sleep } from '@conclave/sdk';
 import { hasSentData, isEventStream, lookForData } from './event-stream.ts';
 
 /** Server of `node:http`, `node:https` or `node:http2`, as returned by `app.listen()` of Express or `serve()` of Hono. */
@@ -77,7 +77,7 @@ export class Requests {
     void timeUp.then(() => (time.isUp = true));
     const waitFor = async (...kinds: Kind[]): Promise<void> => {
       while (!time.isUp && ofKind('request', ...(this.#runtime.monotonic() < streamsEndAt ? kinds : [])).length > 0)
-        await new Promise<void>((resolve) => this.#runtime.timer(checkMs, resolve));
+        await sleep(this.#runtime, checkMs);
     };
     await waitFor('undecided');
     onAnswered();

@@ -3,13 +3,17 @@
 export {
   type ConnectionState,
   describeError,
+  FailureStreak,
   KnownOptions,
   type Logger,
   metricHeader,
   metricSample,
   nearest,
+  Overdue,
   randomId,
   sharedByCopies,
+  sleep,
+  within,
 } from '@conclave/wire';
 export type { CertificateInfo, MemberInspection } from '@conclave/wire/certificates';
 export type { Pem, TlsOptions } from '@conclave/wire/grpc-client';
@@ -116,11 +120,12 @@ export type { SchemaInput, SchemaOutput, StandardResult, StandardSchemaV1, Value
 export { onAbort } from './timing/abort.ts';
 export { Backoff } from './timing/backoff.ts';
 export { Gate } from './timing/gate.ts';
-export { waitUntil } from './timing/wait-until.ts';
+export { pause, waitUntil } from './timing/wait-until.ts';
 export type { View } from './view/view.ts';
 export type { ViewAdded, ViewChange, ViewChanged, ViewRemoved, ViewResync } from './view/view-change.ts';
 export type { IndexFunction, ViewOptions, ViewReadOptions } from './view/view-options.ts';
 export type { StaleReason, ViewState } from './view/view-state.ts';
 export { warnIfObservable } from './warn-if-observable.ts';
+export { warnIfStuck } from './warn-if-stuck.ts';
 export type { WatchCreated, WatchEvent, WatchProgress, WatchResync } from './watch/watch-event.ts';
 export type { WatchEmission, WatchOptions } from './watch/watch-options.ts';

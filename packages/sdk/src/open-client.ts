@@ -1,4 +1,4 @@
-import { type GrpcImplementation, loggingRuntime, systemRuntime, type Timer, type Transport } from '@conclave/wire';
+import { type GrpcImplementation, loggingRuntime, systemRuntime, type Timer, type Transport, timerMaxMs } from '@conclave/wire';
 import type { TlsProblem } from '@conclave/wire/certificates';
 import type { GrpcTransportOptions, TlsOptions } from '@conclave/wire/grpc-client';
 import { assertObservers } from './call/observers.ts';
@@ -29,8 +29,6 @@ const slowLoginMs = 60_000;
 const slowLoginCheckMs = 500;
 /** Time for which such a start outlasts the last sign of that. Overload causes elections and long silences. */
 const slowLoginGraceMs = 15_000;
-/** The longest delay of a timer: 24 days. */
-const timerMaxMs = 2 ** 31 - 1;
 const syncFloorMs = 1_000;
 /** Time to wait for the cluster IDs of the other endpoints once one endpoint is ready. */
 const clusterReplyMs = 100;

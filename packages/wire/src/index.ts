@@ -28,6 +28,7 @@ export { loggingRuntime } from './logging-runtime.ts';
 export { type Loopback, type LoopbackOptions, type LoopbackServer, loopback } from './loopback.ts';
 export { metricHeader, metricSample } from './metric-text.ts';
 export { nearest } from './nearest.ts';
+export { FailureStreak, Overdue, toleratedMs } from './overdue.ts';
 export { patientTimer } from './patient-timer.ts';
 export { randomId, randomLeaseId } from './random-id.ts';
 export { isBytes, isError, isPromise } from './realms.ts';
@@ -35,4 +36,5 @@ export { type Logger, type Runtime, silentLog, type Timer, type TimerOptions } f
 export { type MessageCodec, StatusError, type UnaryHandler, unaryRoute } from './service.ts';
 export { systemRuntime } from './system-runtime.ts';
 export { tcpKeepalive } from './tcp-keepalive.ts';
+export { sleep, timerMaxMs, within } from './waits.ts';
 export { warningLog } from './warning-log.ts';

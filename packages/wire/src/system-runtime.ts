@@ -2,6 +2,7 @@ import { uptime } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers';
 import type { Logger, Runtime, Timer, TimerOptions } from './runtime.ts';
+import { timerMaxMs } from './waits.ts';
 import { warningLog } from './warning-log.ts';
 
 // Captured at load time: tests that install fake timers later mean their own code, not this.
@@ -59,14 +60,11 @@ export function bootClock(
 /** Shared by all runtimes of the process, so that many clients do not each read the uptime. */
 const boot = bootClock();
 
-const longestDelayMs = 2 ** 31 - 1;
-
 /** Splits long delays into parts, because Node fires a timer of more than 24.8 days at once. */
 function systemTimer(delayMs: number, callback: () => void, options?: TimerOptions): Timer {
   let handle: NodeJS.Timeout;
   const arm = (leftMs: number): void => {
-    handle =
-      leftMs > longestDelayMs ? real.setTimeout(() => arm(leftMs - longestDelayMs), longestDelayMs) : real.setTimeout(callback, leftMs);
+    handle = leftMs > timerMaxMs ? real.setTimeout(() => arm(leftMs - timerMaxMs), timerMaxMs) : real.setTimeout(callback, leftMs);
     if (options?.background) handle.unref();
   };
   arm(delayMs);

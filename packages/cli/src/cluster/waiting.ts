@@ -6,13 +6,8 @@ const pollMs = 1_000;
 
 /** Waits for a time. Rejects after Ctrl-C. */
 async function sleep(cli: Context, delayMs: number): Promise<void> {
-  const [client, { waitUntil }] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
-  await waitUntil(
-    client,
-    { deadlineMs: delayMs, signal: cli.signal },
-    () => undefined,
-    () => undefined,
-  );
+  const [client, { pause }] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
+  await pause(client, delayMs, cli.signal);
   cli.signal.throwIfAborted();
 }
 

@@ -1,4 +1,5 @@
 import { schedule } from '@conclave/recipes';
+import { pause } from '@conclave/sdk';
 import { type Answer, type ShopProcess, ttlSeconds } from './fleet.ts';
 import { exportCatalog, recountStock, restock } from './inventory.ts';
 import { confirmOrders } from './mails.ts';
@@ -19,7 +20,7 @@ const connectionsMax = 30;
 const connectionsPerSecond = 10;
 
 export async function startCart(shop: ShopProcess): Promise<Answer> {
-  const { client, name, say, pause, repeat } = shop;
+  const { client, name, say, repeat } = shop;
   let connections = 0;
   const assertHealthy = ({ db }: { readonly db: { readonly poolSize: number } }): void => {
     if (Math.min(connections, db.poolSize) > connectionsMax)
@@ -52,7 +53,7 @@ export async function startCart(shop: ShopProcess): Promise<Answer> {
   await followWarehouses(shop);
   await confirmOrders(shop);
   await schedule(client, 'sync-prices', '*/30 * * * * *', { retries: 2, ttlSeconds }, async (held, dueAt, { attempt, isManual }) => {
-    await pause(1_000 + client.runtime.random() * 2_000, held.signal);
+    await pause(client, 1_000 + client.runtime.random() * 2_000, held.signal);
     if (isManual) say(`${name} has run the job sync-prices on request.`);
     else if (attempt === 1 && dueAt.getTime() % 90_000 === 0) throw new Error('the supplier answered with the status 502');
   });

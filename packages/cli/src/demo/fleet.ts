@@ -23,8 +23,6 @@ export interface ShopProcess extends FleetMember {
   readonly client: Client;
   /** Prints a sentence in the terminal of the demo. */
   say(sentence: string): void;
-  /** Resolves after the time, or once the signal has aborted. */
-  pause(ms: number, signal?: AbortSignal): Promise<void>;
   /** Runs the work again and again in the background, also after it has failed. */
   repeat(pauseMs: number, work: () => Promise<unknown>): void;
 }

@@ -1,4 +1,5 @@
 import { queue } from '@conclave/recipes/kit';
+import { pause } from '@conclave/sdk';
 import { type ShopProcess, ttlSeconds } from './fleet.ts';
 
 interface Mail {
@@ -21,10 +22,10 @@ export async function confirmOrders({ client, repeat }: ShopProcess): Promise<vo
 }
 
 /** Pretends to send the mails. Some first attempts fail, and are repeated. */
-export async function sendMails({ client, pause }: ShopProcess): Promise<void> {
+export async function sendMails({ client }: ShopProcess): Promise<void> {
   const mails = await queue<Mail>(client, 'mails');
   await mails.consume({ concurrency: 2, ttlSeconds, timeLimitMs: 20_000, retryDelayMs: 20_000 }, async ({ attempt, signal }) => {
-    await pause(1_000 + client.runtime.random() * 3_000, signal);
+    await pause(client, 1_000 + client.runtime.random() * 3_000, signal);
     if (attempt === 1 && client.runtime.random() < 0.1) throw new Error('the mail server answered 451, try again later');
   });
 }

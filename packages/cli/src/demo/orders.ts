@@ -1,5 +1,5 @@
 import { barrier, counter, ids, latch, rateLimit } from '@conclave/recipes/kit';
-import { isConclaveError } from '@conclave/sdk';
+import { isConclaveError, pause } from '@conclave/sdk';
 import { fleet, type ShopProcess, ttlSeconds } from './fleet.ts';
 
 const countOf = (wanted: ShopProcess['service']): number => fleet.filter(({ service }) => service === wanted).length;
@@ -21,12 +21,12 @@ export async function warmUp({ client, name }: ShopProcess): Promise<void> {
 }
 
 /** Closes the books in steps, each of which all processes for payments finish before the next begins. */
-export function closeBooks({ client, name, pause, repeat }: ShopProcess): void {
+export function closeBooks({ client, name, repeat }: ShopProcess): void {
   repeat(1_000, async () => {
     const step = await barrier(client, 'close-books', { parties: countOf('payments'), participant: name, ttlSeconds });
     try {
       for (;;) {
-        await pause(3_000 + client.runtime.random() * 12_000);
+        await pause(client, 3_000 + client.runtime.random() * 12_000);
         // The other process comes back after a kill, so the next wait is for its replacement.
         await step.wait().catch((error: unknown) => {
           if (!isConclaveError(error, 'participant-lost')) throw error;

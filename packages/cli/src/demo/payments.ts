@@ -1,5 +1,6 @@
 import { lock, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
+import { pause } from '@conclave/sdk';
 import { type Answer, type ShopProcess, ttlSeconds } from './fleet.ts';
 import { sendMails } from './mails.ts';
 import { closeBooks } from './orders.ts';
@@ -8,7 +9,7 @@ import { openSettings } from './settings.ts';
 const gatewayUrl = 'https://cards.example/v2';
 
 export async function startPayments(shop: ShopProcess): Promise<Answer> {
-  const { client, name, say, pause, repeat } = shop;
+  const { client, name, say, repeat } = shop;
   const gateway = {
     url: { type: 'string', description: 'Address of the card gateway', default: gatewayUrl },
     apiKey: { type: 'string', description: 'Key for the card gateway', default: '' },
@@ -20,7 +21,7 @@ export async function startPayments(shop: ShopProcess): Promise<Answer> {
   ] as const)
     await schedule(client, job, pattern, { ttlSeconds, missed: 'last' }, async (held, _dueAt, { isManual }) => {
       if (isManual) say(`${name} runs the job ${job} on request.`);
-      await pause(workMs * (0.5 + client.runtime.random()), held.signal);
+      await pause(client, workMs * (0.5 + client.runtime.random()), held.signal);
     });
   repeat(1_000, () => transfer(shop));
   closeBooks(shop);
@@ -35,17 +36,17 @@ export async function startPayments(shop: ShopProcess): Promise<Answer> {
 }
 
 /** Locks two accounts in the opposite order of the other process, which gives a deadlock to find. It returns after five minutes. */
-async function transfer({ client, name, say, pause }: ShopProcess): Promise<void> {
+async function transfer({ client, name, say }: ShopProcess): Promise<void> {
   const [from, to] = name === 'payments-1' ? ['accounts/17', 'accounts/42'] : ['accounts/42', 'accounts/17'];
   try {
     await lock(client, from, { ttlSeconds }, async ({ signal }) => {
       const { locks } = operations(client);
-      while ((await locks.list({ name: to, signal })).locks.length === 0) await pause(1_000, signal);
+      while ((await locks.list({ name: to, signal })).locks.length === 0) await pause(client, 1_000, signal);
       await lock(client, to, { ttlSeconds, signal }, async () => say(`The deadlock is over: ${name} got ${to} and made its transfer.`));
     });
   } catch (error) {
     if ((error as { readonly code?: string }).code !== 'cancelled') throw error;
     say(`${name} has lost the lock ${from}, and gives up its transfer.`);
   }
-  await pause(300_000);
+  await pause(client, 300_000);
 }

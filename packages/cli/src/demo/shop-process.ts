@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { register } from '@conclave/recipes';
-import { type Client, connect } from '@conclave/sdk';
+import { type Client, connect, pause } from '@conclave/sdk';
 import { startCart } from './cart.ts';
 import { type Answer, type FleetMember, fleet, type Report, type ShopProcess, ttlSeconds } from './fleet.ts';
 import { startPayments } from './payments.ts';
@@ -43,25 +43,14 @@ function report(message: Report): void {
 }
 
 function shopProcess(member: FleetMember, client: Client): ShopProcess {
-  const pause = (ms: number, signal?: AbortSignal): Promise<void> =>
-    new Promise((resolve) => {
-      if (signal?.aborted) return resolve();
-      const end = (): void => {
-        timer.cancel();
-        signal?.removeEventListener('abort', end);
-        resolve();
-      };
-      const timer = client.runtime.timer(ms, end);
-      signal?.addEventListener('abort', end);
-    });
   const repeat = async (pauseMs: number, work: () => Promise<unknown>): Promise<void> => {
     for (;;) {
       // Locks are lost and instances die on purpose here, and the work itself says so.
       await work().catch(() => undefined);
-      await pause(pauseMs);
+      await pause(client, pauseMs);
     }
   };
-  return { ...member, client, pause, say: (sentence) => report({ sentence }), repeat: (pauseMs, work) => void repeat(pauseMs, work) };
+  return { ...member, client, say: (sentence) => report({ sentence }), repeat: (pauseMs, work) => void repeat(pauseMs, work) };
 }
 
 async function serve(answer: Answer, port: number): Promise<Server> {

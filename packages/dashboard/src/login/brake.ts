@@ -1,4 +1,4 @@
-import type { Client } from '@conclave/sdk';
+import { type Client, sleep } from '@conclave/sdk';
 import { Refusal } from '../refusal.ts';
 import { isWrongLogin } from './account.ts';
 
@@ -35,7 +35,7 @@ export class Brake {
       return result;
     } catch (error) {
       if (!isWrongLogin(error)) throw error;
-      await new Promise<void>((resolve) => this.#runtime.timer(failureMs, resolve));
+      await sleep(this.#runtime, failureMs);
       this.#noteFailure(name, count + 1);
       throw new Refusal(401, 'wrong-login', 'the name or the password is wrong: use those of your user in the store');
     } finally {

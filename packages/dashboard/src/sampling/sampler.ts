@@ -1,4 +1,4 @@
-import type { Namespace } from '@conclave/sdk';
+import { type Namespace, within } from '@conclave/sdk';
 import type { Failure } from '../refusal.ts';
 import { LastHour, type Series } from './last-hour.ts';
 import { type Figures, labelOf, type Reading, rowsMax, type Store, sampleMs, sources, type Turn, type Values } from './sources.ts';
@@ -111,15 +111,9 @@ export class Sampler {
     const tracks = Object.values(this.#tracks);
     const isMissing = (track: Track): boolean => this.#freshIn(track) === undefined && track.failure === undefined;
     if (tracks.some(isMissing)) {
-      await new Promise<void>((resolve) => {
-        const timer = this.#runtime.timer(scrapeMs, resolve);
-        const reads = isMissing(this.#tracks.cluster) ? this.#round() : Promise.resolve(this.#readDue());
-        void reads.then(async () => {
-          await Promise.all(tracks.filter(isMissing).map(async ({ read }) => await read?.done));
-          timer.cancel();
-          resolve();
-        });
-      });
+      const reads = isMissing(this.#tracks.cluster) ? this.#round() : Promise.resolve(this.#readDue());
+      const done = reads.then(() => Promise.all(tracks.filter(isMissing).map(async ({ read }) => await read?.done)));
+      await within(this.#runtime, scrapeMs, done);
     }
     return Object.fromEntries(tracks.map((track) => [track.name, this.#freshIn(track)])) as Readings;
   }

@@ -1,6 +1,6 @@
 import { type Leadership, lead } from '@conclave/recipes';
 import { type Diagnosis, type Operations, operations } from '@conclave/recipes/operations';
-import { Backoff, type Client, isConclaveError, key, type Namespace, put, randomId, waitUntil } from '@conclave/sdk';
+import { Backoff, type Client, FailureStreak, isConclaveError, key, type Namespace, pause, put, randomId, waitUntil } from '@conclave/sdk';
 import { changeMessage, gapMessage, type Message, titleOf } from './messages.ts';
 import { Receiver } from './receiver.ts';
 import { skippedMs, stateIn, stateKey, type WebhookState } from './state.ts';
@@ -25,8 +25,6 @@ const saveMs = 3_000;
 const retryMsMin = 500;
 /** Number of waiting messages about findings from which only their net effect is posted. */
 const findingsMax = 200;
-/** Time for which a failure may last without a warning. */
-const toleratedMs = 30_000;
 
 /**
  * Posts each recorded change, and the beginning and the end of each finding. Resolves, once later changes cannot be missed, with a
@@ -60,6 +58,7 @@ export async function startWebhook(client: Client, options: WebhookOptions): Pro
   const stopping = new AbortController();
   const { signal } = stopping;
   const run = async (): Promise<void> => {
+    // With `onError`, a lasting failure would campaign and warn every 5 s, without backoff.
     for (const backoff = new Backoff(runtime, 1_000, 60_000); !signal.aborted; await pause(store, backoff.next(), signal)) {
       try {
         return await lead(store, election, { signal, ttlSeconds, value: options.name }, (leadership) => poster.run(leadership));
@@ -94,9 +93,7 @@ class Poster {
   #ofFindings: Posting[] = [];
   #ofChanges: Posting[] = [];
   #hasLaterChanges = true;
-  /** Monotonic time since which the state could not be saved in this term. */
-  #unsavedSince: number | undefined;
-  readonly #warnedAt = new Map<string, number>();
+  readonly #streaks = { receiver: new FailureStreak(), journal: new FailureStreak(), position: new FailureStreak() };
   #wake: (() => void) | undefined;
 
   constructor(parts: PosterParts) {
@@ -142,7 +139,7 @@ class Poster {
     if (delivery.outcome === 'failed') {
       const { since = now } = this.#state.failure ?? {};
       this.#state = { ...this.#state, failure: { since, cause: delivery.cause } };
-      if (now - since >= toleratedMs)
+      if (this.#streaks.receiver.fail(now, since))
         this.#warn('receiver', `messages of the webhook wait, because ${delivery.cause}: check the receiver and its URL`);
       return delivery.retryAfterMs > 0 ? Math.max(retryMsMin, delivery.retryAfterMs) : backoff.next();
     }
@@ -222,7 +219,7 @@ class Poster {
     this.#hasLaterChanges = true;
     const state = stateIn(stored?.value, revision);
     this.#saved = stored?.value ?? '';
-    this.#unsavedSince = undefined;
+    this.#streaks.position.reset();
     if (state.poster === this.#id && BigInt(this.#state.cursor) <= revision) return;
     this.#state = { ...state, poster: this.#id };
     this.#ofChanges = [];
@@ -236,13 +233,11 @@ class Poster {
     try {
       const { succeeded } = await this.#parts.store.txn().if(guard).then(put(stateKey, text)).commit({ deadlineMs: saveMs });
       if (succeeded) this.#saved = text;
-      this.#unsavedSince = undefined;
+      this.#streaks.position.reset();
       return succeeded;
     } catch (error) {
       if (!isConclaveError(error) || error.code === 'permission-denied') throw error;
-      const now = this.#parts.store.runtime.monotonic();
-      this.#unsavedSince ??= now;
-      if (error.code === 'no-space' || now - this.#unsavedSince >= toleratedMs)
+      if (this.#streaks.position.fail(this.#parts.store.runtime.monotonic()) || error.code === 'no-space')
         this.#warn(
           'position',
           `the webhook cannot save its position, so a restart would repeat messages: ${error.message}. Run "conclave doctor"`,
@@ -262,13 +257,6 @@ class Poster {
   /** Warns at most once a minute about each subject. */
   #warn(subject: 'receiver' | 'journal' | 'position', message: string): void {
     const { runtime } = this.#parts.store;
-    if (runtime.monotonic() - (this.#warnedAt.get(subject) ?? Number.NEGATIVE_INFINITY) < 60_000) return;
-    this.#warnedAt.set(subject, runtime.monotonic());
-    runtime.log.warn({ code: 'CONCLAVE_WEBHOOK_FAILING' }, message);
+    if (this.#streaks[subject].takeWarning(runtime.monotonic())) runtime.log.warn({ code: 'CONCLAVE_WEBHOOK_FAILING' }, message);
   }
-}
-
-function pause(store: Namespace, deadlineMs: number, signal: AbortSignal): Promise<void> {
-  const nothing = (): undefined => undefined;
-  return waitUntil<void>(store, { deadlineMs, signal }, nothing, nothing);
 }

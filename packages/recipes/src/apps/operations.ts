@@ -1,4 +1,4 @@
-import { ConclaveError, type Feed, isConclaveError, type Namespace, onAbort } from '@conclave/sdk';
+import { ConclaveError, type Feed, isConclaveError, type Namespace, onAbort, pause } from '@conclave/sdk';
 import { toName } from '../core/arguments.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import type { ChangeOperations } from '../core/journal/change-operations.ts';
@@ -8,7 +8,7 @@ import { filterRules, type NameFilter, Selection } from '../core/operations/name
 import { OperationTable, readTable } from '../core/operations/operator.ts';
 import { sharedFeed } from '../core/operations/shared-feed.ts';
 import { type CallOptions, OptionTable } from '../core/options.ts';
-import { controllerUnder, pause } from '../core/time.ts';
+import { controllerUnder } from '../core/time.ts';
 import type { Area } from '../doctor/finding.ts';
 import type { DoctorOperations } from '../doctor/operations.ts';
 import type { Survey } from '../doctor/survey.ts';

@@ -1,8 +1,7 @@
-import { ConclaveError, type Namespace, waitUntil } from '@conclave/sdk';
+import { ConclaveError, type Namespace, Overdue, waitUntil } from '@conclave/sdk';
 import { toName } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { callTimeoutMs } from '../core/options.ts';
-import { Overdue } from '../core/overdue.ts';
 import { describeParticipant, type Member } from './layout.ts';
 
 /** Options of a call of a barrier or a latch. */

@@ -1,9 +1,8 @@
-import { type Client, type Feed, type Namespace, onAbort, type RequestOptions, withCaller } from '@conclave/sdk';
+import { type Client, type Feed, type Namespace, onAbort, pause, type RequestOptions, withCaller } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { liveListing } from '../core/operations/listing.ts';
 import { OperationTable, readTable } from '../core/operations/operator.ts';
 import { aPositiveNumber, assertValue, type CallOptions, either, OptionTable, oneOf, wholeNumber } from '../core/options.ts';
-import { pause } from '../core/time.ts';
 import { type LeaseList, readLeases } from './leases.ts';
 import type { ClusterStatus } from './status.ts';
 import { StatusReader } from './status-reader.ts';

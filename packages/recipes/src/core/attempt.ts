@@ -1,6 +1,5 @@
 import { setMaxListeners } from 'node:events';
-import { type Namespace, onAbort } from '@conclave/sdk';
-import { warnIfStuck } from './overdue.ts';
+import { type Namespace, onAbort, warnIfStuck } from '@conclave/sdk';
 import { later } from './time.ts';
 
 export interface AttemptInit {
@@ -77,7 +76,7 @@ export class Attempt {
 
   #interrupt(err: unknown): void {
     const { runtime, subject } = this.#init;
-    if (this.#interruption === undefined) this.#cleanups.push(warnIfStuck(runtime, subject, 'and holds up further work'));
+    if (this.#interruption === undefined) this.#cleanups.push(warnIfStuck(runtime, subject, { effect: 'and holds up further work' }));
     this.#abort(err);
   }
 

@@ -1,8 +1,7 @@
 /** Turns what a function of the user throws or returns into a reason that other processes and people may read. */
 
 import { isNativeError } from 'node:util/types';
-import { describeError, type Logger, type Namespace, waitUntil, warnIfObservable } from '@conclave/sdk';
-import { warnIfStuck } from './overdue.ts';
+import { describeError, type Logger, type Namespace, waitUntil, warnIfObservable, warnIfStuck } from '@conclave/sdk';
 import { later } from './time.ts';
 
 const lineCharactersMax = 200;
@@ -70,7 +69,7 @@ export function failureWithin(
     },
     (aborted) => {
       if (ended !== undefined) {
-        const stopWatching = warnIfStuck(runtime, subject, 'so it may still hold its connections');
+        const stopWatching = warnIfStuck(runtime, subject, { effect: 'so it may still hold its connections' });
         later(runtime, watchedMs, stopWatching, { background: true });
         void ended.then(stopWatching);
       }

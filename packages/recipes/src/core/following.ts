@@ -3,7 +3,10 @@ import {
   isConclaveError,
   isRetryable,
   type Namespace,
+  Overdue,
   onAbort,
+  pause,
+  sleep,
   type Target,
   type View,
   type ViewChange,
@@ -12,8 +15,6 @@ import {
 import { recipeError } from './errors.ts';
 import type { LastGood } from './files/last-good.ts';
 import { requestOf } from './options.ts';
-import { Overdue } from './overdue.ts';
-import { pause, sleep } from './time.ts';
 
 const retryMs = 5_000;
 
@@ -195,7 +196,7 @@ export class Following {
         isRetryable(err) ? { err } : { code: 'CONCLAVE_CANNOT_FOLLOW', err },
         `${subject} cannot be read from the store, and stay as they are until the cause is removed: check the user and its permissions`,
       );
-      await sleep(client.runtime, retryMs);
+      await sleep(client.runtime, retryMs, { background: true });
       try {
         return await this.#follow(Number.POSITIVE_INFINITY);
       } catch (next) {

@@ -1,4 +1,4 @@
-import { Backoff, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
+import { Backoff, type Namespace, onAbort } from '@conclave/sdk';
 
 type Runtime = Namespace['runtime'];
 
@@ -58,23 +58,8 @@ export function afterConflict(runtime: Runtime, conflicts: number): Promise<void
   return new Promise((resolve) => later(runtime, runtime.random() * Backoff.ceilingMs(2, 250, conflicts), resolve));
 }
 
-/** Waits for a time, or until the signal is aborted. */
-export function pause(client: Namespace, deadlineMs: number, signal: AbortSignal): Promise<void> {
-  return waitUntil<void>(
-    client,
-    { deadlineMs, signal },
-    () => undefined,
-    () => undefined,
-  );
-}
-
 /** Returns `work`, such as an import or a file read, and keeps the virtual time of a test cluster still until it has settled. */
 export function holdingTime<T>(runtime: Runtime, work: Promise<T>): Promise<T> {
   runtime.holdTime?.(work);
   return work;
-}
-
-/** Waits for a time, without keeping the process alive. */
-export function sleep(runtime: Runtime, delayMs: number): Promise<void> {
-  return new Promise((resolve) => runtime.timer(delayMs, resolve, { background: true }));
 }

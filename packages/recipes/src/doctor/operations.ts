@@ -1,4 +1,4 @@
-import { type Feed, isConclaveError, type KeyValue, type Namespace, onAbort, type RequestOptions, waitUntil } from '@conclave/sdk';
+import { type Feed, isConclaveError, type KeyValue, type Namespace, onAbort, pause, type RequestOptions, waitUntil } from '@conclave/sdk';
 import { barrierQuery } from '../barrier/operations.ts';
 import { type ClusterOperations, memberRequestOf } from '../cluster/operations.ts';
 import type { ClusterStatus } from '../cluster/status.ts';
@@ -9,7 +9,7 @@ import { Selection } from '../core/operations/name-filter.ts';
 import { sharedFeed } from '../core/operations/shared-feed.ts';
 import { aPositiveNumber, type CallOptions, OptionTable } from '../core/options.ts';
 import { type Absences, lastProcessesIn } from '../core/presence/absence.ts';
-import { controllerUnder, pause } from '../core/time.ts';
+import { controllerUnder } from '../core/time.ts';
 import { recordedElectionsIn } from '../election/operations.ts';
 import type { FlagOperations } from '../flags/operations.ts';
 import { jobQuery } from '../jobs/job-list.ts';

@@ -1,8 +1,7 @@
 /** Holds back the faults of `absence-faults.ts` until they have lasted, because an expired lease leaves no time in the store. */
 
-import type { Namespace } from '@conclave/sdk';
+import { type Namespace, pause } from '@conclave/sdk';
 import type { Listing } from '../core/operations/listing.ts';
-import { pause } from '../core/time.ts';
 import { absenceCodes } from './absence-faults.ts';
 import type { Examination, LongWait } from './finding.ts';
 import type { Source } from './source.ts';
@@ -31,7 +30,7 @@ export function rechecked<T extends Listing>(client: Namespace, source: Source<T
     listOf: ({ list }) => list,
     async read(options) {
       const suspects = new Suspects();
-      for (; ; await pause(client, rereadMs, options.signal ?? new AbortController().signal)) {
+      for (; ; await pause(client, rereadMs, options.signal)) {
         const answer = answerOf(await source.read(options), suspects);
         if (answer.examinations.at(-1)?.isPending !== true) return answer;
       }

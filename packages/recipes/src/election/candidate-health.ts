@@ -1,7 +1,6 @@
-import { type Namespace, onAbort, waitUntil } from '@conclave/sdk';
+import { type Namespace, Overdue, onAbort, waitUntil, warnIfStuck } from '@conclave/sdk';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { type CheckSettings, HealthChecker, type HealthTiming, toCheckSettings } from '../core/health-checker.ts';
-import { Overdue, warnIfStuck } from '../core/overdue.ts';
 import { controllerUnder, later } from '../core/time.ts';
 import { electionKind } from '../waitlist/kind.ts';
 import type { Leadership } from './leadership.ts';
@@ -87,7 +86,8 @@ export class CandidateHealth {
     }).finally(() => cancel?.());
     if (!isHung) return;
     leadership.unwatchBody();
-    const endWarning = warnIfStuck(runtime, `the body of the election "${this.#election}"`, 'and may run beside that of the next leader');
+    const effect = 'and may run beside that of the next leader';
+    const endWarning = warnIfStuck(runtime, `the body of the election "${this.#election}"`, { effect });
     body.then(endWarning, endWarning);
   }
 

@@ -1,11 +1,11 @@
 import { once } from 'node:events';
-import { isConclaveError, isRetryable, type Lease, type Namespace, onAbort, retry } from '@conclave/sdk';
+import { isConclaveError, isRetryable, type Lease, type Namespace, onAbort, pause, retry } from '@conclave/sdk';
 import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { aFunction, anything, OptionTable } from '../core/options.ts';
 import { Presence, presenceKeysOf, waitBriefly } from '../core/presence/presence.ts';
-import { controllerUnder, pause } from '../core/time.ts';
+import { controllerUnder } from '../core/time.ts';
 import { tryRules } from '../waitlist/contend-options.ts';
 import { electionKind } from '../waitlist/kind.ts';
 import { CandidateHealth, type LeadHealthCheck, type LeadHealthOptions, toLeadHealth } from './candidate-health.ts';

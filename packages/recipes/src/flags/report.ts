@@ -1,10 +1,9 @@
 /** Writes the flags that an application declares, and compares those of all applications with the store. */
-import { isConclaveError, isRetryable, type KeyValue, type Namespace, onAbort, randomId } from '@conclave/sdk';
+import { isConclaveError, isRetryable, type KeyValue, type Namespace, onAbort, randomId, sleep } from '@conclave/sdk';
 import { nameOfPart, namePart } from '../core/arguments.ts';
 import { processOf, scriptName } from '../core/identity.ts';
 import { isObject } from '../core/json-text.ts';
 import { type Problem, parseRecord } from '../core/operations/listing.ts';
-import { sleep } from '../core/time.ts';
 import { type Declaration, type FlagType, flagTypes } from './declaration.ts';
 import type { FlagInfo } from './flag-info.ts';
 import { FlagLayout, reportsRoot } from './layout.ts';
@@ -80,7 +79,7 @@ export async function writeReport({ client, project, declaration, signal }: Repo
       if (!isRetryable(err)) return warn('the store refuses the report: remove the cause, and restart the process', err);
       if (failures === quietFailuresMax) warn('the process goes on trying: check that the cluster has a leader', err);
     }
-    await sleep(client.runtime, retryMs);
+    await sleep(client.runtime, retryMs, { background: true });
   }
 }
 

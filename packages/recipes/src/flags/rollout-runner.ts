@@ -3,6 +3,7 @@ import {
   isRetryable,
   LiveValue,
   onAbort,
+  pause,
   type RequestOptions,
   randomId,
   type View,
@@ -22,7 +23,7 @@ import {
   soak,
   type Verdict,
 } from '../core/operations/stages.ts';
-import { later, pause } from '../core/time.ts';
+import { later } from '../core/time.ts';
 import { changesIn } from './flag-change.ts';
 import { type FlagEditOptions, FlagEditor } from './flag-editor.ts';
 import type { PreparedRollout } from './rollout-plan.ts';
@@ -218,7 +219,7 @@ export class RolloutRunner {
       } catch (error) {
         const isWorthIt = isRetryable(error) || isConclaveError(error, 'conflict');
         if (!isWorthIt || client.runtime.monotonic() >= due || (this.#stop.signal.aborted && !outlastsStop())) throw error;
-        await pause(client, retryMs, new AbortController().signal);
+        await pause(client, retryMs);
       }
     }
   }

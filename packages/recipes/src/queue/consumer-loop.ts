@@ -10,7 +10,9 @@ import {
   type ListResult,
   type Namespace,
   type Operation,
+  Overdue,
   onAbort,
+  pause,
   prefix,
   put,
   range,
@@ -24,8 +26,7 @@ import {
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
-import { Overdue } from '../core/overdue.ts';
-import { atWallTime, later, pause } from '../core/time.ts';
+import { atWallTime, later } from '../core/time.ts';
 import type { Consumer, NextState } from './consumer.ts';
 import { batchMax, deadKey, type Entry, entryIn, keys, laterKey, moving, numberIn, promotionsOf, rootOf, valueKey } from './layout.ts';
 import { patienceMs } from './line.ts';

@@ -9,6 +9,7 @@ import {
   type Lease,
   type LiveValue,
   type Namespace,
+  Overdue,
   type RequestOptions,
   waitUntil,
   warnIfObservable,
@@ -16,7 +17,6 @@ import {
 import { Attempt } from '../core/attempt.ts';
 import { recipeError, withoutPasswords } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import { Overdue } from '../core/overdue.ts';
 import { backoffMs, type RetryRule } from '../core/retry-rule.ts';
 import { type DetachedSpans, detachedSpans, inSpan } from '../core/spans.ts';
 import type { Entry } from './layout.ts';

@@ -9,13 +9,13 @@ import {
   type ListResult,
   list,
   type Namespace,
+  Overdue,
   prefix,
   put,
   type RequestOptions,
   waitUntil,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
-import { Overdue } from '../core/overdue.ts';
 import { controllerUnder, later } from '../core/time.ts';
 import type { Consumer } from './consumer.ts';
 import { serve } from './consumer-loop.ts';

@@ -1,8 +1,7 @@
-import type { Namespace } from '@conclave/sdk';
+import { type Namespace, pause } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { failureWithin } from '../core/failure-reason.ts';
 import { type BoundCheck, type CheckSettings, type HealthTiming, toCheckSettings } from '../core/health-checker.ts';
-import { pause } from '../core/time.ts';
 import { withoutLogin } from './address.ts';
 
 /** Argument of a function that checks the health of an instance. */

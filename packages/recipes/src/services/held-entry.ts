@@ -6,12 +6,12 @@ import {
   isRetryable,
   key as keyOf,
   type Namespace,
+  Overdue,
+  pause,
   put,
   type RequestOptions,
   type Session,
 } from '@conclave/sdk';
-import { Overdue } from '../core/overdue.ts';
-import { pause } from '../core/time.ts';
 import { isLoopback } from './address.ts';
 
 /** Pauses between attempts to take over the entry of an earlier run. */

@@ -1,7 +1,6 @@
-import { ConclaveError, describeError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
+import { ConclaveError, describeError, type InvalidEntry, type KeyValue, type Namespace, prefix, sleep, type View } from '@conclave/sdk';
 import { Following, type FollowingStart } from '../core/following.ts';
 import { parseJson } from '../core/json-text.ts';
-import { sleep } from '../core/time.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { type Instance, type InstanceValues, misspeltIn, toInstance } from './instance.ts';
 import { InstanceCache } from './instance-cache.ts';
@@ -260,7 +259,7 @@ export class InstanceView {
     while (this.#gone.size > 0 && !this.#following.signal.aborted) {
       const oldest = Math.min(...[...this.#gone.values()].map(({ at }) => at));
       const waitMs = Math.max(askAgainMs, oldest + confirmMs - runtime.monotonic());
-      await sleep(runtime, waitMs);
+      await sleep(runtime, waitMs, { background: true });
       const askedAt = runtime.monotonic();
       try {
         const { view } = this.#following;

@@ -6,9 +6,11 @@ import {
   isRetryable,
   LiveValue,
   type Namespace,
+  Overdue,
   onAbort,
   type RequestOptions,
   type Session,
+  sleep,
   withCaller,
 } from '@conclave/sdk';
 import { beforeClose } from '../core/closing.ts';
@@ -17,7 +19,6 @@ import { processOf } from '../core/identity.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { type CallOptions, callRules, OptionTable, requestOf } from '../core/options.ts';
-import { Overdue } from '../core/overdue.ts';
 import { lendToMarks } from '../core/presence/leased-presence.ts';
 import { type OwnInstance, ownInstances } from '../core/presence/own-instances.ts';
 import { Presence, presenceKeysOf } from '../core/presence/presence.ts';
@@ -341,7 +342,7 @@ export class Registration implements AsyncDisposable {
     const { client, drainMs } = this.#init;
     const wasCalled = this.state === 'up' && !this.#entry.isTaken;
     if (this.state !== 'draining') await this.update({ state: 'draining' }, { deadlineMs: drainDeadlineMs });
-    if (wasCalled) await new Promise<void>((resolve) => void client.runtime.timer(drainMs, resolve));
+    if (wasCalled) await sleep(client.runtime, drainMs);
   }
 
   async #leave(): Promise<void> {

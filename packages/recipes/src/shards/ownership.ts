@@ -6,12 +6,12 @@ import {
   describeError,
   type Lease,
   type Namespace,
+  Overdue,
+  pause,
   waitUntil,
   warnIfObservable,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
-import { Overdue } from '../core/overdue.ts';
-import { pause } from '../core/time.ts';
 import type { ShardIssues } from './issues.ts';
 
 /** Item that this member owns, as its body gets it. */

@@ -1,10 +1,9 @@
-import { ConclaveError, type Feed, key, LiveValue, type Namespace, randomId, withCaller } from '@conclave/sdk';
+import { ConclaveError, type Feed, key, LiveValue, type Namespace, Overdue, randomId, withCaller } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { describeProcess, processOf } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { fixedLease } from '../core/offline.ts';
-import { Overdue } from '../core/overdue.ts';
 import { GroupMembership } from './group-membership.ts';
 import { type ShardIssue, ShardIssues } from './issues.ts';
 import { type ItemList, type ShardItems, toItemList } from './item-list.ts';

@@ -1,4 +1,4 @@
-import { isConclaveError, type ListResult, type Value, waitUntil } from '@conclave/sdk';
+import { isConclaveError, type ListResult, type Value, within } from '@conclave/sdk';
 import { type Entry, enqueue, enterIfEmpty } from './entry.ts';
 import { askerOf, withHolder } from './holder.ts';
 import type { Place } from './place.ts';
@@ -88,10 +88,5 @@ export async function awaitRemoval({ client, key }: Place, removal: Promise<unkn
   const removed = removal.catch((error: unknown) => {
     client.runtime.log.warn({ err: error, key }, 'a place in a queue could not be released; it is freed when its lease expires');
   });
-  await waitUntil<unknown>(
-    client,
-    { deadlineMs: releaseMsMax },
-    (resolve) => void removed.then(resolve),
-    () => undefined,
-  );
+  await within(client.runtime, releaseMsMax, removed);
 }

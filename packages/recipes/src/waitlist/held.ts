@@ -8,11 +8,11 @@ import {
   retry,
   type WorkSpan,
   warnIfObservable,
+  warnIfStuck,
   withCaller,
 } from '@conclave/sdk';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { afterBodyBegan, recipeError } from '../core/errors.ts';
-import { warnIfStuck } from '../core/overdue.ts';
 import { forgetTaken, noteTaken, stackOf } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { LeaseState } from './lease-state.ts';
@@ -278,7 +278,7 @@ export class Held implements AsyncDisposable {
     const { client, kind } = this.place;
     const ofLeader = isConclaveError(this.#end, kind.lost) ? 'so this process does not campaign again' : 'so no other process can lead';
     const effect = kind === electionKind ? ofLeader : 'and may run beside that of the next holder';
-    this.#endStuckWarning = warnIfStuck(client.runtime, this.#bodyName, effect);
+    this.#endStuckWarning = warnIfStuck(client.runtime, this.#bodyName, { effect });
   }
 
   #reason(): ConclaveError {

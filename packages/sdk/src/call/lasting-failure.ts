@@ -1,20 +1,15 @@
-import type { Runtime } from '@conclave/wire';
+import { FailureStreak, type Runtime } from '@conclave/wire';
 import { isConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 
-/** Time for which a failure may last before the user is warned. Elections and restarts take less. */
-export const toleratedMs = 30_000;
-const remindMs = 60_000;
-
 /**
  * Warns of work that is retried and keeps failing, once a minute. An outage is reported after 30 s, so a short one stays quiet. An
- * error that only an operator can cure, such as a full quota, is reported at once.
+ * error that only an operator can fix, such as a full quota, is reported at once.
  */
 export class LastingFailure {
   readonly #runtime: Runtime;
   readonly #subject: string;
-  #since: number | undefined;
-  #warnedAt = Number.NEGATIVE_INFINITY;
+  readonly #streak = new FailureStreak();
 
   /** @param subject - says what is not being done, such as `a call keeps failing` */
   constructor(runtime: Runtime, subject: string) {
@@ -26,9 +21,8 @@ export class LastingFailure {
   fail(err: unknown): void {
     const now = this.#runtime.monotonic();
     const isOutage = !isConclaveError(err) || isRetryable(err);
-    this.#since ??= now;
-    if ((isOutage && now - this.#since < toleratedMs) || now - this.#warnedAt < remindMs) return;
-    this.#warnedAt = now;
+    const hasLasted = this.#streak.fail(now);
+    if ((isOutage && !hasLasted) || !this.#streak.takeWarning(now)) return;
     const { log } = this.#runtime;
     if (isOutage)
       log.warn({ code: 'CONCLAVE_STORE_UNAVAILABLE', err }, `${this.#subject}; retrying. Check that the store runs and has a leader`);
@@ -37,6 +31,6 @@ export class LastingFailure {
 
   /** Called after a success. */
   heal(): void {
-    this.#since = undefined;
+    this.#streak.reset();
   }
 }

@@ -1,4 +1,4 @@
-import { type ConnectionState, distrustOf, hostNames, type Runtime, type Timer, type Transport } from '@conclave/wire';
+import { type ConnectionState, distrustOf, hostNames, type Runtime, type Timer, type Transport, timerMaxMs } from '@conclave/wire';
 import { type AskCluster, ClusterFilter } from '../discovery/cluster-filter.ts';
 import { Endpoint, type EndpointListener } from './endpoint.ts';
 import type { EndpointJournal } from './endpoint-journal.ts';
@@ -14,9 +14,6 @@ export interface Choice {
   /** Default: all endpoints are equal. */
   readonly preferences?: Preferences | undefined;
 }
-
-/** The longest delay of a timer. */
-const keepAliveMs = 2 ** 31 - 1;
 
 /** Number of streams on one endpoint from which further ones are spread over all. */
 const homeStreamsMax = 16;
@@ -388,7 +385,7 @@ export class Balancer {
   }
 
   #keepAlive(): void {
-    this.#keepAliveTimer = this.#runtime.timer(keepAliveMs, () => this.#keepAlive());
+    this.#keepAliveTimer = this.#runtime.timer(timerMaxMs, () => this.#keepAlive());
   }
 
   #endKeepAlive(): void {

@@ -1,7 +1,6 @@
-import type { Runtime, Timer, Transport } from '@conclave/wire';
+import { Overdue, type Runtime, type Transport, timerMaxMs } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
 import { HedgeBudget } from '../call/hedge-budget.ts';
-import { toleratedMs } from '../call/lasting-failure.ts';
 import { callMember, type OnMemberResponse } from '../call/member-call.ts';
 import type { Middleware } from '../call/middleware.ts';
 import type { CallHost, Closable, CopyOptions, Procedure } from '../call/procedure.ts';
@@ -43,7 +42,6 @@ export interface EngineOptions {
   readonly lender?: TokenSource | undefined;
 }
 
-const timerMaxMs = 2 ** 31 - 1;
 const memberCallMs = 5_000;
 
 /** Shared by all parts of a client: endpoints, clock, and the making of calls. Its interface uses callbacks. */
@@ -137,7 +135,6 @@ export class Engine implements CallHost {
   deadlineOf(deadlineMs: number | undefined = this.#deadlineMs): number {
     // A string, as from an environment variable, would be appended to the time.
     if (typeof deadlineMs !== 'number') throw invalidArgument(`deadlineMs must be a number, not a ${typeof deadlineMs}`);
-    // Longer than timers support: 24 days.
     if (deadlineMs > timerMaxMs) return Number.POSITIVE_INFINITY;
     if (!(deadlineMs >= 0)) throw invalidArgument(`deadlineMs must not be ${deadlineMs}`);
     return this.runtime.monotonic() + deadlineMs;
@@ -160,21 +157,12 @@ export class Engine implements CallHost {
 
   /** Warns once a minute while no endpoint has been ready for 30 s or more. */
   warnOfOutages(): void {
-    let timer: Timer | undefined;
-    const warn = (): void => {
+    const outage = new Overdue(this.runtime, () => {
       const message =
         'no endpoint has been reachable for 30 s: calls fail, and views, settings and flags may be stale. Check the store and the network';
       this.runtime.log.warn({ code: 'CONCLAVE_STORE_UNAVAILABLE', err: describeEndpoints(this.balancer.status()) }, message);
-      timer = this.runtime.timer(2 * toleratedMs, warn, { background: true });
-    };
-    this.state.subscribe(({ state, endpoints }) => {
-      if (state !== 'closed' && !endpoints.some((endpoint) => endpoint.state === 'ready')) {
-        timer ??= this.runtime.timer(toleratedMs, warn, { background: true });
-        return;
-      }
-      timer?.cancel();
-      timer = undefined;
     });
+    this.state.subscribe(({ state, endpoints }) => outage.set(state !== 'closed' && !endpoints.some((one) => one.state === 'ready')));
   }
 
   #status(): ClientStatus {

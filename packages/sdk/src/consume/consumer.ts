@@ -200,7 +200,7 @@ export class Consumer {
     const { runtime } = this.#source.engine;
     const { signal } = this.#life;
     const subject = `the handler of consume with the cursor ${this.#cursor.name}`;
-    const onEnd = warnIfStuck(runtime, signal, subject);
+    const onEnd = warnIfStuck(runtime, subject, { signal });
     try {
       const operations = warnIfObservable(runtime.log, subject, await this.#body(delivery, signal)) ?? [];
       if (Symbol.iterator in Object(operations)) return operations;

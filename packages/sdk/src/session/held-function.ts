@@ -108,7 +108,7 @@ export class HeldFunction extends Hold {
 
   async #call(establishing: Establishing): ReturnType<Establish> {
     const { runtime } = this.host.engine;
-    const onEnd = warnIfStuck(runtime, establishing.signal, this.#subject);
+    const onEnd = warnIfStuck(runtime, this.#subject, { signal: establishing.signal });
     try {
       const takeAway = warnIfObservable(runtime.log, this.#subject, await this.#establish(establishing));
       return typeof takeAway === 'function' ? takeAway : undefined;

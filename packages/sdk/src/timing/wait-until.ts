@@ -1,4 +1,4 @@
-import type { Runtime } from '@conclave/wire';
+import { type Runtime, timerMaxMs } from '@conclave/wire';
 import type { Closable, RequestOptions } from '../call/procedure.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { onAbort } from './abort.ts';
@@ -9,9 +9,6 @@ export interface WaitHost {
   /** Closed when the client closes. */
   readonly parked?: Set<Closable>;
 }
-
-/** The longest delay of a timer: 24 days. */
-const timerMaxMs = 2 ** 31 - 1;
 
 /**
  * Waits until `start` calls back, `deadlineMs` have passed, or `signal` is aborted. For packages built on this client.
@@ -78,8 +75,16 @@ export function waitUntil<T>(
   });
 }
 
-/** Waits for `delayMs` milliseconds, or until the signal is aborted or the client closes. Never rejects. */
-export function pause(host: WaitHost, delayMs: number, signal: AbortSignal | undefined): Promise<void> {
+/**
+ * Waits for `delayMs` milliseconds, or until the signal is aborted. If `host` is an engine, closing it also ends the wait. Never rejects.
+ *
+ * @hidden
+ * @example
+ * ```ts
+ * await pause(client, 10, shutdown.signal);
+ * ```
+ */
+export function pause(host: WaitHost, delayMs: number, signal?: AbortSignal): Promise<void> {
   return waitUntil<void>(
     host,
     { deadlineMs: delayMs, signal },

@@ -7,7 +7,7 @@ import {
   MemberPublication,
   StatusCode,
 } from '@conclave/protocol';
-import { StatusError } from '@conclave/wire';
+import { StatusError, sleep } from '@conclave/wire';
 import { lastFormat1Version } from '../apply/entry.ts';
 import { isDowngrading, isMarked, unmarked } from '../membership/downgrade-mark.ts';
 import type { ClusterMember } from '../membership/member-table.ts';
@@ -78,7 +78,7 @@ async function cancel(member: ServedMember): Promise<void> {
   // Otherwise the caller's next request, which may need this release, would be refused.
   const isAwaited = ({ id, entryVersion }: ClusterMember): boolean =>
     memberTable.get(id)?.entryVersion === entryVersion && (id === member.memberId || member.connectedSince(id) !== undefined);
-  for (let poll = 0; poll < polls && heldBack.some(isAwaited); poll++) await new Promise<void>((resolve) => runtime.timer(pollMs, resolve));
+  for (let poll = 0; poll < polls && heldBack.some(isAwaited); poll++) await sleep(runtime, pollMs);
 }
 
 /**

@@ -3,7 +3,7 @@ import { createRequire } from 'node:module';
 import { availableParallelism } from 'node:os';
 import { Worker } from 'node:worker_threads';
 import { StatusCode } from '@conclave/protocol';
-import { type CallContext, type Runtime, StatusError } from '@conclave/wire';
+import { type CallContext, type Runtime, StatusError, sleep } from '@conclave/wire';
 import { refusalBeforeLog } from '../refusal.ts';
 import { isGeneratedPassword } from './generated-password.ts';
 import { type Attempt, VerifiedPasswords } from './verified-passwords.ts';
@@ -175,7 +175,7 @@ export class Passwords {
     if (Math.max(this.#cost, costOf(salt)) > minCost)
       return this.#ask(this.#idle.pop() ?? this.#startWorker(moduleUrl()), { password, salt });
     // A server with the lowest cost is one of a test. A hash takes about a millisecond, and a cluster in virtual time cannot wait for a thread.
-    await new Promise<void>((resolve) => this.#runtime.timer(0, resolve));
+    await sleep(this.#runtime, 0);
     return hashHere(password, salt);
   }
 

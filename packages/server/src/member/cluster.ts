@@ -1,6 +1,6 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type Loopback, loopback, type Runtime } from '@conclave/wire';
+import { type Loopback, loopback, type Runtime, sleep } from '@conclave/wire';
 import { inProcessPeers } from '../transport/in-process.ts';
 import type { PeerNetwork } from '../transport/network.ts';
 import { type ConclaveServer, startServer } from './server.ts';
@@ -116,7 +116,7 @@ class InProcessCluster implements ConclaveCluster {
     for (;;) {
       const leading = this.members.find((member) => member.isLeader);
       if (leading !== undefined) return leading;
-      await new Promise<void>((resolve) => this.#runtime.timer(leaderPollMs, resolve));
+      await sleep(this.#runtime, leaderPollMs);
     }
   }
 

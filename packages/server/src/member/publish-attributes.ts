@@ -1,10 +1,10 @@
 import { MemberPublication } from '@conclave/protocol';
-import type { Runtime } from '@conclave/wire';
+import { sleep } from '@conclave/wire';
 import { RetryLog } from '../retry-log.ts';
 import type { RunningMember } from './running-member.ts';
 
-/** Milliseconds between attempts. */
-const retryMs = 100;
+/** Milliseconds between attempts. A removed member refuses at once: without a pause, nothing else would run. */
+export const retryMs = 100;
 
 /**
  * Writes this member's name, client URLs and versions to the member list, through the log. Tries until the list has them, or
@@ -21,13 +21,8 @@ export async function publishAttributes(
     const error = await Promise.race([failed, replica.propose('memberPublish', body).then(() => undefined, String)]);
     if (error === undefined) continue;
     // Before logging: if the member has failed, this throws.
-    await Promise.race([failed, pause(runtime)]);
+    await Promise.race([failed, sleep(runtime, retryMs)]);
     retries.failed(error);
   }
   versionKeeper.keepPublished(attributes);
-}
-
-/** Waits between attempts. A removed member refuses at once: without a pause, nothing else would run. */
-export function pause(runtime: Runtime): Promise<void> {
-  return new Promise((resolve) => runtime.timer(retryMs, resolve));
 }

@@ -1,4 +1,13 @@
-import { conclaveVersion, type HttpRequest, type Loopback, loopback, type Runtime, recogniseCopies, type Transport } from '@conclave/wire';
+import {
+  conclaveVersion,
+  type HttpRequest,
+  type Loopback,
+  loopback,
+  type Runtime,
+  recogniseCopies,
+  sleep,
+  type Transport,
+} from '@conclave/wire';
 import { parseListenUrl, withBoundPort } from '../api/listener-url.ts';
 import { entryVersion as currentEntryVersion } from '../apply/entry.ts';
 import { recoverOrFound } from '../apply/founding.ts';
@@ -18,7 +27,7 @@ import { type IssuedTls, MemberTls } from '../tls/member-tls.ts';
 import { tcpPeerNetwork } from '../transport/tcp.ts';
 import { Listeners } from './listeners.ts';
 import { type MemberStorage, type MemberStorageOptions, openMemberStorage } from './member-storage.ts';
-import { pause, publishAttributes } from './publish-attributes.ts';
+import { publishAttributes, retryMs } from './publish-attributes.ts';
 import { type RunningMember, runMember } from './running-member.ts';
 import { salvageCure } from './salvage-report.ts';
 import { checkedSettings, firstStartOf, runtimeOf, type ServerOptions, trimsHistory, urlsOf } from './server-options.ts';
@@ -298,7 +307,7 @@ export class EmbeddedServer implements ConclaveServer {
       // A member that stands aside fails this read, and must be able to say why.
       if (error === undefined || replica.standsAside) return;
       if (this.#supervision === undefined) this.#runtime.log.warn({ error: error.message }, 'waiting for a leader');
-      await pause(this.#runtime);
+      await sleep(this.#runtime, retryMs);
     }
   }
 

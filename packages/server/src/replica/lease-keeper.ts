@@ -1,7 +1,6 @@
-import type { Runtime, Timer } from '@conclave/wire';
+import { type Runtime, type Timer, timerMaxMs, toleratedMs } from '@conclave/wire';
 import type { LeaseListener, LeaseSource } from '../lease/lease-table.ts';
 import { refusal } from '../refusal.ts';
-import { lastingMs } from '../retry-log.ts';
 import { type CheckpointLog, type CountedLease, checkpointPaceMs, LeaseCheckpoints } from './lease-checkpoints.ts';
 
 export interface LeaseKeeperOptions {
@@ -247,7 +246,7 @@ export class LeaseKeeper implements LeaseListener {
     this.#timerDue = dueAt;
     const leftMs = dueAt - this.#options.runtime.monotonic();
     // A simulated clock does not advance by a rounding error, so the timer would repeat for ever.
-    const delay = leftMs > 0 ? Math.min(Math.max(1, leftMs), maxTimerMs) : 0;
+    const delay = leftMs > 0 ? Math.min(Math.max(1, leftMs), timerMaxMs) : 0;
     // In the background: the replica's ticker keeps the process alive.
     this.#timer = this.#options.runtime.timer(delay, () => this.#onTimer(), { background: true });
   }
@@ -317,7 +316,7 @@ export class LeaseKeeper implements LeaseListener {
     };
     revoke(countdown.id, this.#term).then(settled, (err: unknown) => {
       if (this.#isPrimary) {
-        const hasLasted = runtime.monotonic() - countdown.deadline >= lastingMs;
+        const hasLasted = runtime.monotonic() - countdown.deadline >= toleratedMs;
         const fields = { lease: countdown.id.toString(16), err, ...(hasLasted && { code: 'CONCLAVE_UPKEEP_FAILING' }) };
         runtime.log.warn(fields, 'revoking an expired lease failed, trying again');
       }
@@ -325,9 +324,6 @@ export class LeaseKeeper implements LeaseListener {
     });
   }
 }
-
-/** Longest delay that timers of every platform accept. Waking early is harmless. */
-const maxTimerMs = 2 ** 31 - 1;
 
 /** An item with a deadline, which must not change while the item is in a heap. */
 interface Due {

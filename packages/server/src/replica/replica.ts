@@ -9,6 +9,7 @@ import {
   type SoftState,
   type Status,
 } from '@conclave/raft';
+import { within } from '@conclave/wire';
 import { decodeEntry, type MembershipKind, type RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
 import { encodeCheckpoint } from '../lease/checkpoint.ts';
@@ -394,13 +395,8 @@ export class Replica<R> {
   async #stop(graceMs: number): Promise<void> {
     this.leases.demote();
     if (!this.#loop.isNew && !this.#loop.hasEnded && !this.#hasLeft) {
-      let endGrace = (): void => undefined;
-      const grace = new Promise<void>((resolve) => {
-        const timer = this.#context.runtime.timer(graceMs, resolve);
-        endGrace = () => timer.cancel();
-      });
-      await Promise.race([grace, this.handOver().then(() => this.#idle())]);
-      endGrace();
+      const handedOver = this.handOver().then(() => this.#idle());
+      await within(this.#context.runtime, graceMs, handedOver);
     }
     // The store could not commit the entries before an open one either.
     for (let end = this.#applying.entryEnded(); end !== undefined; end = this.#applying.entryEnded()) await end;

@@ -1,4 +1,4 @@
-import type { Runtime, Timer } from '@conclave/wire';
+import { type Runtime, within } from '@conclave/wire';
 import { type Answer, anotherSecret, type Claim } from './report.ts';
 import type { Secret } from './secret.ts';
 
@@ -75,13 +75,4 @@ function shifted(claim: Claim, ms: number): Claim {
     ...(servedAt !== undefined && { servedAt: servedAt + ms }),
     ...(pauses !== undefined && { pauses: pauses.map(({ from, to }) => ({ from: from + ms, to: to + ms })) }),
   };
-}
-
-/** Returns the result of work that may hang, or undefined after `ms`. */
-export async function within<T>(runtime: Runtime, ms: number, work: Promise<T> | undefined): Promise<T | undefined> {
-  let timer: Timer | undefined;
-  const deadline = new Promise<undefined>((resolve) => {
-    timer = runtime.timer(ms, () => resolve(undefined));
-  });
-  return await Promise.race([work, deadline]).finally(() => timer?.cancel());
 }

@@ -1,4 +1,4 @@
-import { conclaveVersion, isError, StatusError, type Timer } from '@conclave/wire';
+import { conclaveVersion, isError, StatusError, type Timer, within } from '@conclave/wire';
 import { hasCode } from '../bind.ts';
 import type { RunningMember } from '../member/running-member.ts';
 import { EmbeddedServer, MemberRemovedError, type Supervision } from '../member/server.ts';
@@ -19,7 +19,7 @@ import { type Decision, decide, foundingConfigOf, type Observation, reportsIn, t
 import { dayMs, idOf, LocalMember, suspectHealings } from './local-member.ts';
 import { MemberRecord } from './member-record.ts';
 import { reportServe } from './metrics.ts';
-import { type Asker, Questions, within } from './questions.ts';
+import { type Asker, Questions } from './questions.ts';
 import type { Answer, Claim, EmptyReport, Overview, Report, Warning } from './report.ts';
 import { isSecured, keepRootUsers, secretWarnings } from './root-users.ts';
 import type { Secret } from './secret.ts';

@@ -1,5 +1,5 @@
 import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType, HashKVRequest, HashKVResponse } from '@conclave/protocol';
-import { type Runtime, StatusError, type Timer } from '@conclave/wire';
+import { type Runtime, StatusError, sleep, type Timer } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
 import type { Applied, Applier } from '../apply/apply.ts';
 import type { MemberTable } from '../membership/member-table.ts';
@@ -144,7 +144,7 @@ export class CorruptionCheck {
     }
     // A member that lags behind can tell which of the others is wrong, once it has reached the revision.
     for (let repeat = 0; repeat < repeatsMax && hashes.size < size && suspectsAmong(hashes, size).includes(0n); repeat++) {
-      await this.#pause();
+      await sleep(this.#options.runtime, repeatMs, { background: true });
       if (this.#call.isCancelled) break;
       await this.#askOthers(hashes, revision, kind);
     }
@@ -159,13 +159,9 @@ export class CorruptionCheck {
       if (answer !== undefined && (answer.hashRevision !== verdicts.running || poll >= pollsMax)) return answer.hashRevision;
       if (answer !== undefined) question = questions.poll;
       silences = answer === undefined ? silences + 1 : 0;
-      await this.#pause();
+      await sleep(this.#options.runtime, repeatMs, { background: true });
     }
     return undefined;
-  }
-
-  #pause(): Promise<void> {
-    return new Promise((resolve) => this.#options.runtime.timer(repeatMs, resolve, { background: true }));
   }
 
   get #kind(): HashKind {

@@ -1,9 +1,8 @@
 import { AlarmType } from '@conclave/protocol';
-import type { Runtime, Timer } from '@conclave/wire';
+import { type Runtime, type Timer, toleratedMs } from '@conclave/wire';
 import { quotaReached, spaceCure } from '../api/quota.ts';
 import type { AlarmTable } from '../apply/alarm-table.ts';
 import type { MemberTable } from '../membership/member-table.ts';
-import { lastingMs } from '../retry-log.ts';
 
 export interface WatchdogOptions {
   readonly runtime: Runtime;
@@ -85,7 +84,7 @@ export class Watchdog {
 
   #troubles(): Trouble[] {
     const { memberId, electionMs, alarms, members, isConnected, replica } = this.#options;
-    const graceMs = Math.max(lastingMs, leaderlessTimeouts * electionMs);
+    const graceMs = Math.max(toleratedMs, leaderlessTimeouts * electionMs);
     const troubles = alarms.list().map(({ alarm, memberId: id }): Trouble => ({ ...this.#alarmWarning(alarm, id), graceMs: 0 }));
     if (replica.leader === 0n) {
       const message = `member ${memberId.toString(16)} has no leader, so it serves no writes and no current reads. Start a majority of the members, and check that they reach each other's peer URLs`;

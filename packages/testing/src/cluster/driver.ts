@@ -1,4 +1,4 @@
-import { systemRuntime, type Timer } from '@conclave/wire';
+import { sleep, systemRuntime, type Timer } from '@conclave/wire';
 import type { VirtualRuntime } from '../virtual-runtime.ts';
 
 export interface RunOptions {
@@ -94,14 +94,14 @@ export class Driver {
   async advance(ms: number): Promise<void> {
     if (!(ms >= 0)) throw new RangeError(`time can only advance by 0 ms or more, not ${ms}`);
     if (ms === Number.POSITIVE_INFINITY) throw new RangeError('time cannot advance for ever: a timer needs a finite delay');
-    await this.drive(() => new Promise<void>((resolve) => void this.#time.timer(ms, resolve)), { deadlineMs: ms + deadlineMsDefault });
+    await this.drive(() => sleep(this.#time, ms), { deadlineMs: ms + deadlineMsDefault });
   }
 
   async until(condition: () => boolean | Promise<boolean>, options?: RunOptions): Promise<void> {
     let isOver = false;
     try {
       await this.drive(async () => {
-        while (!isOver && !(await condition())) await new Promise<void>((resolve) => void this.#time.timer(pollMs, resolve));
+        while (!isOver && !(await condition())) await sleep(this.#time, pollMs);
       }, options);
     } finally {
       isOver = true;

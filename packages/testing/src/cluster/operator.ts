@@ -1,4 +1,5 @@
 import { type Client, connect } from '@conclave/sdk';
+import { sleep } from '@conclave/wire';
 import type { Machine } from '../machine.ts';
 import type { SimulatedCalls } from '../simulated-calls.ts';
 import type { VirtualRuntime } from '../virtual-runtime.ts';
@@ -29,7 +30,7 @@ export class Operator {
         await using client = await this.#connect(host);
         if (await leads(client)) return await action(client, hosts.indexOf(host) + 1);
       }
-      await new Promise<void>((resolve) => void time.timer(pollMs, resolve));
+      await sleep(time, pollMs);
     }
   }
 

@@ -9,6 +9,7 @@ import {
   LiveValue,
   type Namespace,
   onAbort,
+  pause,
   prefix,
   put,
   type RequestOptions,
@@ -23,7 +24,7 @@ import type { ProcessInfo } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { firstState, type Stage, StagedRun, type StagedState, soak, type Verdict } from '../../core/operations/stages.ts';
 import { recoveryMs, whyDown } from '../../core/presence/own-instances.ts';
-import { later, pause } from '../../core/time.ts';
+import { later } from '../../core/time.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
 import { authorKeyOf, byKey, locate, namesOf, prefixBelow, prefixesAround, type Stored } from '../storage/layout.ts';
 import { omittedReason, secretKeyOf } from '../storage/secrets.ts';
@@ -540,7 +541,7 @@ export class TrialRunner {
         if (end !== undefined) return end;
       } catch (error) {
         if (!isRetryable(error) || runtime.monotonic() >= due) return this.#unsettled(error);
-        await pause(this.#client, retryMs, new AbortController().signal);
+        await pause(this.#client, retryMs);
       }
     }
   }

@@ -1,7 +1,7 @@
-import { type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
+import { type Lease, type Namespace, onAbort, pause, waitUntil } from '@conclave/sdk';
 import { failureWithin } from '../../core/failure-reason.ts';
 import { type OwnInstance, ownInstances, recoveryMs, whyDown } from '../../core/presence/own-instances.ts';
-import { later, pause } from '../../core/time.ts';
+import { later } from '../../core/time.ts';
 import { Layout, type Stored, withChanges } from '../storage/layout.ts';
 import { omittedReason } from '../storage/secrets.ts';
 import {

@@ -7,17 +7,17 @@ import {
   key as keyOf,
   type Lease,
   type Namespace,
+  Overdue,
   onAbort,
   prefix,
   put,
   randomId,
   type StandardSchemaV1,
+  sleep,
 } from '@conclave/sdk';
 import { processOf } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { Lifetime } from '../../core/lifetime.ts';
-import { Overdue } from '../../core/overdue.ts';
-import { sleep } from '../../core/time.ts';
 import { authorKeyOf, isAuthorKey, Layout, prefixBelow } from '../storage/layout.ts';
 import { secretKeyOf } from '../storage/secrets.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
@@ -223,14 +223,14 @@ export class Reporter {
             writtenAt = revision;
             if (!succeeded) text = '';
             if (!succeeded && (responses[0] as KeyValue | undefined)?.createRevision !== this.#createdAt) this.#createdAt = undefined;
-            await sleep(runtime, paceMs);
+            await sleep(runtime, paceMs, { background: true });
           }
         }
         this.#setReported(false);
       } catch (error) {
         if (signal.aborted || isConclaveError(error, 'client-closed')) return;
         this.#fail(error);
-        await sleep(runtime, retryMs);
+        await sleep(runtime, retryMs, { background: true });
       }
     }
   }

@@ -1,8 +1,8 @@
 import { isDeepStrictEqual } from 'node:util';
-import type { Namespace } from '@conclave/sdk';
+import { type Namespace, sleep } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { readText } from '../../core/files/text-file.ts';
-import { holdingTime, sleep } from '../../core/time.ts';
+import { holdingTime } from '../../core/time.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import type { RefusedSetting } from '../validation/schema-validator.ts';
 import type { Setting } from '../values/setting.ts';
@@ -30,7 +30,7 @@ export async function readSecretFile({ path, key = '' }: Pick<Setting, 'path' | 
 /** Passes on each new content of the files, until the signal is aborted. */
 export async function followSecretFiles({ runtime, active, mounted, signal, onDecided }: Mounts): Promise<void> {
   let last = { settings: mounted, unreadable: [] as readonly RefusedSetting[] };
-  for (await sleep(runtime, intervalMs); !signal.aborted; await sleep(runtime, intervalMs)) {
+  for (await sleep(runtime, intervalMs, { background: true }); !signal.aborted; await sleep(runtime, intervalMs, { background: true })) {
     const now = await holdingTime(runtime, readAgain(last.settings));
     if (isDeepStrictEqual(now, last) && !active.hasUnusedFiles) continue;
     // A second read shows that no file was being written, and that all files belong to the same update.

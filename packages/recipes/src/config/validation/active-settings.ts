@@ -1,6 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import { Gate, LiveValue, type Namespace } from '@conclave/sdk';
-import { Overdue } from '../../core/overdue.ts';
+import { Gate, LiveValue, type Namespace, Overdue } from '@conclave/sdk';
 import { snapshotOf } from '../../core/snapshot.ts';
 import { type Changes, differenceOf, type Layout, type Stored, withChanges } from '../storage/layout.ts';
 import type { TrialRecord } from '../storage/trial-record.ts';

@@ -2,9 +2,9 @@ import { fsync } from 'node:fs';
 import { mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { basename, dirname } from 'node:path';
 import { promisify } from 'node:util';
-import type { Client, Namespace } from '@conclave/sdk';
+import { type Client, type Namespace, pause } from '@conclave/sdk';
 import type { StoredKey } from '../key-store.ts';
-import { holdingTime, pause } from '../time.ts';
+import { holdingTime } from '../time.ts';
 
 /** Time for which a start with saved state waits for a near server to accept a connection, in milliseconds. */
 const nearWaitMs = 60;

@@ -1,7 +1,6 @@
-import { type Client, ConclaveError, prefix, type WatchEvent } from '@conclave/sdk';
+import { type Client, ConclaveError, pause, prefix, type WatchEvent } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { expect, test, vi } from 'vitest';
-import { pause } from '../time.ts';
 import { replayHistory } from './replay.ts';
 
 /** Replays the history of a key that was created and deleted, from a server that takes this long to read it. */
@@ -23,7 +22,7 @@ async function replayOn(client: Client, delayMs: number): Promise<readonly strin
       return { unsubscribe: () => watch.close() };
     },
     async requestProgress() {
-      await pause(client, 5_000, new AbortController().signal);
+      await pause(client, 5_000);
       if (client.runtime.monotonic() > readyAt) return await watch.requestProgress();
       throw new ConclaveError({ code: 'deadline-exceeded', message: 'no progress', outcome: 'not-applied' });
     },

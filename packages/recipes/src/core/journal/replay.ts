@@ -1,6 +1,14 @@
-import { ConclaveError, isConclaveError, type Namespace, onAbort, type RequestOptions, type Target, type WatchEvent } from '@conclave/sdk';
+import {
+  ConclaveError,
+  isConclaveError,
+  type Namespace,
+  onAbort,
+  pause,
+  type RequestOptions,
+  type Target,
+  type WatchEvent,
+} from '@conclave/sdk';
 import { recipeError } from '../errors.ts';
-import { pause } from '../time.ts';
 
 /** Time without events after which a replay counts as complete, on servers that do not report the progress of a watch. */
 const quietMs = 300;

@@ -10,14 +10,15 @@ import {
   key,
   list,
   type Namespace,
+  pause,
   prefix,
   type RequestOptions,
+  sleep,
   type WatchEvent,
   withCaller,
 } from '@conclave/sdk';
 import { Following } from '../following.ts';
 import { depthMax, isTooDeep, parseJson } from '../json-text.ts';
-import { pause, sleep } from '../time.ts';
 
 /** Key or prefix that a list leaves out. */
 export interface Problem {
@@ -270,7 +271,7 @@ export function liveListing<T>(
           isDirty = false;
           const answer = await current();
           emit({ ...answer, isSynced: isSynced && answer.isSynced !== false });
-          await sleep(runtime, paceMs);
+          await sleep(runtime, paceMs, { background: true });
           continue;
         }
         const timer = refreshMs === undefined ? undefined : runtime.timer(refreshMs, changed, { background: true });

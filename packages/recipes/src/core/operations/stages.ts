@@ -1,12 +1,11 @@
 /** Shared by the trials of settings and the staged rollouts of flags: the options, the soak, and the object that shows the progress. */
 
-import type { Feed, LiveValue, Namespace } from '@conclave/sdk';
+import { type Feed, type LiveValue, type Namespace, pause } from '@conclave/sdk';
 import { invalidArgument } from '../errors.ts';
 import { failureWithin } from '../failure-reason.ts';
 import { authorshipRules } from '../journal/journal.ts';
 import { Lifetime } from '../lifetime.ts';
 import { aFunction, type CallOptions, type Rules, required, rule } from '../options.ts';
-import { pause } from '../time.ts';
 import type { ChangeOptions } from './operator.ts';
 
 /** Argument of the option `check`. */

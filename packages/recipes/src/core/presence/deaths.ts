@@ -1,9 +1,8 @@
 /** Finds the processes of a name that have ended without a clean stop, also while others go on. See DESIGN.md. */
 
-import { del, get, type KeyValue, key, type ListResult, list, type Namespace, type Operation, prefix, put } from '@conclave/sdk';
+import { del, get, type KeyValue, key, type ListResult, list, type Namespace, type Operation, prefix, put, sleep } from '@conclave/sdk';
 import { type ProcessInfo, processIn, timeIn } from '../identity.ts';
 import { parseRecord } from '../operations/listing.ts';
-import { sleep } from '../time.ts';
 
 /** Keys that tell the dead processes of one name from the live ones. */
 export interface LedgerKeys {
@@ -84,7 +83,7 @@ export class DeathSweep {
     const [starts, marks] = responses.slice(-2) as [ListResult, ListResult];
     const isLarge = starts.count > batchMax;
     const sweepAfter = async (delayMs: number): Promise<void> => {
-      await sleep(runtime, delayMs + (isLarge ? jitterMsEach * starts.count * runtime.random() : 0));
+      await sleep(runtime, delayMs + (isLarge ? jitterMsEach * starts.count * runtime.random() : 0), { background: true });
       if (isRunning() && mayHaveDeaths(await this.#count(this.#keys.starts), await this.#count(this.#keys.marks))) await this.#sweep();
     };
     try {

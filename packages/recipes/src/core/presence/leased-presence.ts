@@ -1,5 +1,4 @@
-import { isConclaveError, isRetryable, type Lease, type Namespace, onAbort, type Session } from '@conclave/sdk';
-import { sleep } from '../time.ts';
+import { isConclaveError, isRetryable, type Lease, type Namespace, onAbort, type Session, sleep } from '@conclave/sdk';
 import { leaveMs, Presence, type PresenceKeys, retryMsOf, waitBriefly, warnOfStart } from './presence.ts';
 
 /** Leases of each client, by their TTL. */
@@ -159,7 +158,7 @@ class SharedLease {
   async #keep(): Promise<void> {
     const client = this.#client;
     const { signal } = this.#life;
-    for (let failures = 0; !signal.aborted; await sleep(client.runtime, retryMsOf(client, failures))) {
+    for (let failures = 0; !signal.aborted; await sleep(client.runtime, retryMsOf(client, failures), { background: true })) {
       try {
         await this.#acquire();
         failures = 0;

@@ -12,12 +12,12 @@ import {
   put,
   range,
   type Session,
+  sleep,
   txn,
-  waitUntil,
+  within,
 } from '@conclave/sdk';
 import { namePart } from '../arguments.ts';
 import { processOf } from '../identity.ts';
-import { sleep } from '../time.ts';
 import { DeathSweep, type LedgerKeys } from './deaths.ts';
 
 /** Recipe whose processes the store remembers. */
@@ -69,9 +69,8 @@ export function retryMsOf({ runtime }: Namespace, failures: number): number {
 }
 
 /** Resolves when a write has ended, or after 250 ms. */
-export function waitBriefly(client: Namespace, written: Promise<unknown>): Promise<void> {
-  const wait = (resolve: () => void): undefined => void written.then(() => resolve());
-  return waitUntil<void>(client, { deadlineMs: leaveMs }, wait, () => undefined);
+export async function waitBriefly(client: Namespace, written: Promise<unknown>): Promise<void> {
+  await within(client.runtime, leaveMs, written);
 }
 
 /** Warns of a failed write of a record. A missing permission is skipped, because older roles lack it, and the doctor says so. */
@@ -179,7 +178,7 @@ export class Presence {
   async completeStop(mayLast: () => boolean): Promise<void> {
     const isNeeded = (): boolean => this.#isStopPending && !this.#isRunning && mayLast();
     for (let failures = 0; isNeeded(); failures++) {
-      await sleep(this.#client.runtime, retryMsOf(this.#client, Math.min(1, failures)));
+      await sleep(this.#client.runtime, retryMsOf(this.#client, Math.min(1, failures)), { background: true });
       if (isNeeded()) await this.#writeStop(false);
     }
   }
@@ -230,7 +229,7 @@ export class Presence {
       // The next lease, or the stop, writes again.
       if (error === undefined || this.#announced !== lease || isConclaveError(error, 'lease-not-found')) return;
       if (!isRetryable(error, 'no-space')) return warnOfStart(client, error, subject);
-      await sleep(client.runtime, retryMsOf(client, failures));
+      await sleep(client.runtime, retryMsOf(client, failures), { background: true });
     }
   }
 
