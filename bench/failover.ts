@@ -55,14 +55,17 @@ export async function benchFailover(options: Options): Promise<unknown> {
   if (waiting.length === 0) throw new TypeError(`no such fault. Faults: ${faults.map(({ who, kind }) => `${who} ${kind}`).join(', ')}`);
   console.log(`# three members with TLS, conclave / etcd ${options.etcd}; seconds, median (worst) of ${options.rounds} rounds`);
   const results: unknown[] = [];
-  const work = async (): Promise<void> => {
-    for (let fault = waiting.shift(); fault !== undefined; fault = waiting.shift()) {
+  const work = async (queue: Fault[]): Promise<void> => {
+    for (let fault = queue.shift(); fault !== undefined; fault = queue.shift()) {
       const [ours, theirs] = await Promise.all([measure('conclave', fault, options), measure('etcd', fault, options)]);
       judge(fault, ours, theirs);
       results.push({ ...fault, ours, theirs });
     }
   };
-  await Promise.all(Array.from({ length: options.jobs }, work));
+  // Other clusters on the same cores add about 0.2 s, so faults with a floor below a second run alone.
+  await work(waiting.filter(({ floorMs }) => floorMs < 1_000));
+  const rest = waiting.filter(({ floorMs }) => floorMs >= 1_000);
+  await Promise.all(Array.from({ length: options.jobs }, () => work(rest)));
   return results;
 }
 

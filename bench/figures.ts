@@ -33,3 +33,8 @@ export function spread(ours: readonly number[], theirs: readonly number[]): stri
 }
 
 export const machine: string = `${cpus().length} x ${cpus()[0]?.model ?? 'cpu'}, ${Math.round(totalmem() / 2 ** 30)} GiB, Node ${process.versions.node}`;
+
+/** Returns the median of the rounds' ratios. */
+export function medianRatio(own: readonly number[], theirs: readonly number[]): number {
+  return median(own.map((one, at) => one / (theirs[at] ?? Number.NaN)));
+}

@@ -1,11 +1,12 @@
 import { join, resolve } from 'node:path';
-import { type EtcdLine, launchCluster, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
-import { cpuOf, median } from './figures.ts';
+import { type EtcdLine, launchEtcd, launchServer } from '@conclave/testkit';
+import { cpuOf, median, medianRatio } from './figures.ts';
+import { judge, lastRelease } from './floors.ts';
 import { earlierTree } from './keys/subjects.ts';
 import type { LockOrder, LockOutcome, LockWay } from './lock-load.ts';
-import { forkLoad, judge, launchRedis, perform } from './peers.ts';
+import { forkLoad, launchRedis, launchServerOf, perform } from './peers.ts';
 
-type Store = 'ours' | 'etcd' | 'redis';
+type Store = 'ours' | 'released' | 'etcd' | 'redis';
 
 interface Subject {
   readonly name: string;
@@ -17,6 +18,7 @@ interface Subject {
 
 const subjects = [
   { name: 'lock()', way: 'lock', store: 'ours', canWait: true },
+  { name: 'lock() of the release', way: 'lock', store: 'released', canWait: true },
   { name: 'transaction and delete', way: 'calls', store: 'ours', canWait: false },
   { name: 'two puts', way: 'puts', store: 'ours', canWait: false },
   { name: 'lock() on etcd', way: 'lock', store: 'etcd', canWait: true },
@@ -60,14 +62,19 @@ export async function benchLocks({
   readonly ms: number;
   readonly etcd: EtcdLine;
 }): Promise<object> {
+  const release = earlierTree(lastRelease);
+  await using released = await launchServerOf(release);
   await using redis = await launchRedis();
   await using ours = await launchServer();
   await using theirs = await launchEtcd({ version: etcd });
-  const stores: Readonly<Record<Store, RunningProcess>> = { ours, etcd: theirs, redis };
+  const stores = { ours, released, etcd: theirs, redis };
   const loads = await Promise.all(
     subjects.map(async (subject) => ({
       ...subject,
-      child: await forkLoad('./lock-load.ts', [subject.way, stores[subject.store].address]),
+      child: await forkLoad(subject.store === 'released' ? `${release}/bench/lock-load.ts` : './lock-load.ts', [
+        subject.way,
+        stores[subject.store].address,
+      ]),
     })),
   );
   const results: Record<string, object> = {};
@@ -98,14 +105,15 @@ export async function benchLocks({
           `  ${name.padEnd(24)} ${rate?.padStart(6)} a second, CPU ${client} µs in the client and ${server} in the server${wait}`,
         );
       }
-      for (const [one, other, floor] of ratios) judge(`${one} / ${other}`, figures(one, 'perSecond'), figures(other, 'perSecond'), floor);
+      const ofRelease = (field: keyof LockOutcome): number =>
+        medianRatio(figures('lock()', field), figures('lock() of the release', field));
+      for (const [one, other, floor] of ratios)
+        judge(`${one} / ${other}`, figures(one, 'perSecond'), figures(other, 'perSecond'), { floor, ofRelease: ofRelease('perSecond') });
       if (isContended)
-        judge(
-          'longest wait, redlock / lock()',
-          figures('redlock', 'longestWaitMs'),
-          figures('lock()', 'longestWaitMs'),
-          isApart ? undefined : 10,
-        );
+        judge('longest wait, redlock / lock()', figures('redlock', 'longestWaitMs'), figures('lock()', 'longestWaitMs'), {
+          floor: isApart ? undefined : 10,
+          ofRelease: 1 / ofRelease('longestWaitMs'),
+        });
       results[title] = Object.fromEntries(outcomes);
     }
   } finally {
@@ -117,11 +125,10 @@ export async function benchLocks({
 /** Measures `lock()` in turns with that of an earlier commit, each on its own server. */
 export async function benchLocksBeside(commit: string, { rounds, ms }: { readonly rounds: number; readonly ms: number }): Promise<object> {
   const start = async (tree: string) => {
-    const script = (): string => join(tree, 'packages/server/bin/conclave-server.js');
-    const store = await launchCluster({ kind: 'conclave', size: 1, member: () => ({ script }) });
-    const child = await forkLoad(join(tree, 'bench/lock-load.ts'), ['lock', ...store.endpoints]);
+    const store = await launchServerOf(tree);
+    const child = await forkLoad(join(tree, 'bench/lock-load.ts'), ['lock', store.address]);
     await perform(child, { callers: 32, isContended: false, ms: 4_000 });
-    return { child, [Symbol.asyncDispose]: () => store[Symbol.asyncDispose]().finally(() => child.kill()) };
+    return { child, [Symbol.asyncDispose]: () => Promise.resolve(store[Symbol.asyncDispose]()).finally(() => child.kill()) };
   };
   await using earlier = await start(earlierTree(commit));
   await using today = await start(resolve(import.meta.dirname, '..'));
@@ -132,7 +139,7 @@ export async function benchLocksBeside(commit: string, { rounds, ms }: { readonl
       rates.today.push((await perform<LockOutcome>(today.child, { ...order, ms })).perSecond);
       rates.earlier.push((await perform<LockOutcome>(earlier.child, { ...order, ms })).perSecond);
     }
-    judge(`${title}, ${median(rates.today).toFixed(0)} a second, today / ${commit}`, rates.today, rates.earlier, undefined);
+    judge(`${title}, ${median(rates.today).toFixed(0)} a second, today / ${commit}`, rates.today, rates.earlier);
     results[title] = rates;
   }
   return results;
@@ -152,6 +159,6 @@ async function firstSeconds(rounds: number): Promise<object> {
   console.log(
     `one caller, in the first 2 s: lock() ${median(rates.lock).toFixed(0)} a second, redlock ${median(rates.redlock).toFixed(0)}`,
   );
-  judge('lock() / redlock', rates.lock, rates.redlock, undefined);
+  judge('lock() / redlock', rates.lock, rates.redlock);
   return rates;
 }

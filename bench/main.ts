@@ -10,6 +10,7 @@
 //   npm run bench -- connections [--clients 10000]                     light clients that repeat what an SDK client sent. See fleet/main.ts
 //   npm run bench -- production [--rounds 5] [--before COMMIT]         recipes on three members with TLS and a role, beside etcd; checks the floors
 //   npm run bench -- failover [--rounds 9] [--fault disk] [--jobs 2]   locks and flags beside a sick member, also on etcd; checks the floors
+//   npm run bench -- overload [--rounds 3]                             recovery of three members that were starved of CPU, also on etcd; checks the limit
 //   npm run bench -- serve [--rounds 3] [--ms 3000] [--keys 100000]    Conclave only: healing of a wiped disk; serve beside conclave-server
 //   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load
 //   npm run bench -- start [--rounds 5] [--keys 0,1000000]             Conclave only: time until a restarted server serves
@@ -41,10 +42,12 @@ import { machine } from './figures.ts';
 import { benchFlags } from './flags.ts';
 import { benchConnections, benchFleet, fleetOptions } from './fleet/main.ts';
 import { benchFloods } from './floods.ts';
+import { lastRelease } from './floors.ts';
 import { benchHeartbeats } from './heartbeats.ts';
 import { benchKeys, keysOptions } from './keys/main.ts';
 import { benchLockList } from './lock-list.ts';
 import { benchLocks, benchLocksBeside } from './locks.ts';
+import { benchOverload } from './overload.ts';
 import { benchPicks } from './picks.ts';
 import { benchProduction } from './production.ts';
 import { benchQueue, benchQueuePeers } from './queue.ts';
@@ -101,7 +104,9 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
     peers: await benchQueuePeers({ rounds: compared.rounds, etcd: newestEtcd }),
     sizes: await benchQueue((options.keys ?? '10000,100000').split(',').filter(Boolean).map(Number)),
   }),
-  production: () => benchProduction({ rounds: compared.rounds, ms: Number(options.ms ?? 4000), etcd: newestEtcd, before: options.before }),
+  production: () =>
+    benchProduction({ rounds: compared.rounds, ms: Number(options.ms ?? 4000), etcd: newestEtcd, before: options.before ?? lastRelease }),
+  overload: () => benchOverload(Number(options.rounds ?? 3), newestEtcd),
   failover: () =>
     benchFailover({ ...timing, etcd: newestEtcd, rounds: Number(options.rounds ?? 9), fault: options.fault, jobs: Number(options.jobs) }),
   crossings: () => benchCrossings(newestEtcd),
@@ -158,6 +163,6 @@ const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
 writeFileSync(
   out,
-  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover', 'production', 'crossings'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
+  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover', 'production', 'crossings', 'overload'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
 );
 console.log(`\nwritten to ${out}`);

@@ -1,19 +1,10 @@
 // Shared by the benchmarks that compare recipes with libraries on Redis.
 import { type ChildProcess, fork, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { dirname } from 'node:path';
+import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
-import { freePort, launch, type RunningProcess } from '@conclave/testkit';
-import { spread } from './figures.ts';
-
-/** Prints the ratio of two subjects, and fails the benchmark if it is below its floor. */
-export function judge(title: string, ours: readonly number[], theirs: readonly number[], floor: number | undefined): void {
-  const ratio = spread(ours, theirs);
-  const isMissed = floor !== undefined && !(Number.parseFloat(ratio) >= floor);
-  if (isMissed) process.exitCode = 1;
-  console.log(`  ${title}: ${ratio}${floor === undefined ? '' : `, floor ${floor} ${isMissed ? 'MISSED' : 'met'}`}`);
-}
+import { freePort, launch, launchCluster, type RunningProcess } from '@conclave/testkit';
 
 /** Starts a client process on the built packages, as users run them, and waits until it is ready. */
 export async function forkLoad(script: string, args: readonly string[]): Promise<ChildProcess> {
@@ -50,4 +41,12 @@ export function launchRedis(): Promise<RunningProcess> {
     ready: ({ stdout: log }) =>
       new Promise((resolve) => log && createInterface(log).on('line', (line) => line.includes('Ready to accept') && resolve())),
   });
+}
+
+/** Starts one member of a built checkout. */
+export async function launchServerOf(tree: string): Promise<Pick<RunningProcess, 'address' | 'pid'> & AsyncDisposable> {
+  const script = (): string => join(tree, 'packages/server/bin/conclave-server.js');
+  const cluster = await launchCluster({ kind: 'conclave', size: 1, member: () => ({ script }) });
+  const { endpoint, pid } = cluster.members[0]!;
+  return { address: endpoint, pid, [Symbol.asyncDispose]: () => cluster[Symbol.asyncDispose]() };
 }

@@ -2,9 +2,10 @@ import { type ChildProcess, execFileSync } from 'node:child_process';
 import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type EtcdLine, launchCluster, ScratchDir, ServeCluster, writeTlsFiles } from '@conclave/testkit';
-import { cpuOf, median } from './figures.ts';
+import { cpuOf, median, medianRatio } from './figures.ts';
+import { judge } from './floors.ts';
 import { earlierTree, ourIdleMs } from './keys/subjects.ts';
-import { forkLoad, judge, perform } from './peers.ts';
+import { forkLoad, perform } from './peers.ts';
 import type { ProductionOrder, ProductionOutcome } from './production-load.ts';
 import { enableAuth } from './serve.ts';
 
@@ -13,7 +14,7 @@ interface ProductionOptions {
   readonly ms: number;
   readonly etcd: EtcdLine;
   /** Commit whose SDK and server run beside today's. */
-  readonly before: string | undefined;
+  readonly before: string;
 }
 
 interface Subject {
@@ -32,11 +33,11 @@ interface Figure {
 
 /** The first row meets new processes, and no round is left out to warm them up. */
 const rows = [
-  { title: 'lock(), one caller', work: 'locks', callers: 1, floors: [] },
-  { title: 'lock(), 32 callers', work: 'locks', callers: 32, floors: [] },
-  { title: 'lock(), 32 callers, warm', work: 'locks', callers: 32, floors: [1.3] },
-  { title: 'a lock handed between two processes', work: 'turns', callers: 1, floors: [1] },
-  { title: 'items of a queue done, 32 at a time', work: 'consume', callers: 32, floors: [] },
+  { title: 'lock(), one caller', work: 'locks', callers: 1, floor: undefined },
+  { title: 'lock(), 32 callers', work: 'locks', callers: 32, floor: undefined },
+  { title: 'lock(), 32 callers, warm', work: 'locks', callers: 32, floor: 1.3 },
+  { title: 'a lock handed between two processes', work: 'turns', callers: 1, floor: 1 },
+  { title: 'items of a queue done, 32 at a time', work: 'consume', callers: 32, floor: undefined },
 ] as const;
 
 const root = resolve(import.meta.dirname, '..');
@@ -44,7 +45,7 @@ const commandIn = (tree: string): string => join(tree, 'packages/cli/bin/conclav
 
 /** Measures recipes on three members with TLS and a service's narrow role: `conclave serve` beside etcd. Fails below a floor. */
 export async function benchProduction({ rounds, ms, etcd: version, before }: ProductionOptions): Promise<object> {
-  const earlier = before === undefined ? undefined : { name: before, tree: earlierTree(before) };
+  const earlier = { name: before, tree: earlierTree(before) };
   using dir = new ScratchDir('tls');
   const tls = writeTlsFiles(dir.path);
   // Clients log in with a password, as under serve. etcd's default tokens cost it less than signed ones.
@@ -56,11 +57,11 @@ export async function benchProduction({ rounds, ms, etcd: version, before }: Pro
   const subjects: readonly Subject[] = [
     await startServe(ours, { name: 'serve', tree: root }),
     { name: `etcd ${version}`, members: etcd.members, idleMs: 0, clients: await startClients(root, login) },
-    ...(earlier === undefined ? [] : [await startServe(old, earlier)]),
+    await startServe(old, earlier),
   ];
   const results: Record<string, object> = {};
   try {
-    for (const { title, floors, ...order } of rows) {
+    for (const { title, floor, ...order } of rows) {
       const all = subjects.map((subject) => ({ subject, figures: [] as Figure[] }));
       for (let round = 0; round < rounds; round++)
         for (const { subject, figures } of all) {
@@ -69,8 +70,9 @@ export async function benchProduction({ rounds, ms, etcd: version, before }: Pro
         }
       console.log(title);
       for (const { subject, figures } of all) print(subject, figures);
-      const [own = [], ...others] = all.map(({ figures }) => figures.map(({ perSecond }) => perSecond));
-      for (const [at, theirs] of others.entries()) judge(`serve / ${subjects[at + 1]?.name}`, own, theirs, floors.at(at));
+      const [own = [], onEtcd = [], onEarlier = []] = all.map(({ figures }) => figures.map(({ perSecond }) => perSecond));
+      judge(`serve / etcd ${version}`, own, onEtcd, { floor, ofRelease: medianRatio(own, onEarlier) });
+      judge(`serve / ${before}`, own, onEarlier);
       results[title] = Object.fromEntries(all.map(({ subject, figures }) => [subject.name, figures]));
     }
   } finally {

@@ -2,8 +2,10 @@ import { EventEmitter, once } from 'node:events';
 import { queue } from '@conclave/recipes/kit';
 import { connect, Gate, type Middleware } from '@conclave/sdk';
 import { type EtcdLine, launchEtcd, launchServer, testTargets } from '@conclave/testkit';
-import { cpuOf, median } from './figures.ts';
-import { forkLoad, judge, launchRedis, perform } from './peers.ts';
+import { cpuOf, median, medianRatio } from './figures.ts';
+import { judge, lastRelease } from './floors.ts';
+import { earlierTree } from './keys/subjects.ts';
+import { forkLoad, launchRedis, launchServerOf, perform } from './peers.ts';
 import type { QueueOutcome } from './queue-load.ts';
 
 const consumerCount = 20;
@@ -23,6 +25,8 @@ interface Row {
 
 /** Adds 5,000 items and works them off with 4 consumers of 8, in turns on our server, on etcd and with BullMQ. Fails below a floor. */
 export async function benchQueuePeers({ rounds, etcd }: { readonly rounds: number; readonly etcd: EtcdLine }): Promise<object> {
+  const release = earlierTree(lastRelease);
+  await using released = await launchServerOf(release);
   await using redis = await launchRedis();
   await using ours = await launchServer();
   await using theirs = await launchEtcd({ version: etcd });
@@ -30,11 +34,12 @@ export async function benchQueuePeers({ rounds, etcd }: { readonly rounds: numbe
     { name: 'queue()', way: 'queue', store: ours },
     { name: `queue() on etcd ${etcd}`, way: 'queue', store: theirs },
     { name: 'BullMQ', way: 'bullmq', store: redis },
+    { name: `queue() of ${lastRelease}`, way: 'queue', store: released },
   ];
   const loads = await Promise.all(
     subjects.map(async (one) => ({
       ...one,
-      child: await forkLoad('./queue-load.ts', [one.way, one.store.address]),
+      child: await forkLoad(one.store === released ? `${release}/bench/queue-load.ts` : './queue-load.ts', [one.way, one.store.address]),
       rates: { add: [] as number[], work: [] as number[] },
       cpu: { add: [] as string[], work: [] as string[] },
     })),
@@ -57,15 +62,19 @@ export async function benchQueuePeers({ rounds, etcd }: { readonly rounds: numbe
   } finally {
     for (const { child } of loads) child.kill();
   }
-  const [own, onEtcd, bull] = loads as [(typeof loads)[0], (typeof loads)[0], (typeof loads)[0]];
+  type Load = (typeof loads)[number];
+  const [own, onEtcd, bull, earlier] = loads as [Load, Load, Load, Load];
   for (const action of ['add', 'work'] as const) {
     console.log(action === 'add' ? `adding ${peerItems} items, 32 at a time` : 'working on them with 4 consumers of 8');
     for (const { name, rates, cpu } of loads) {
       const rate = median(rates[action]);
       console.log(`  ${name.padEnd(24)} ${rate.toFixed(0).padStart(6)} a second, CPU ${cpu[action][rates[action].indexOf(rate)]}`);
     }
-    judge(`${own.name} / ${onEtcd.name}`, own.rates[action], onEtcd.rates[action], action === 'work' ? 1.2 : undefined);
-    judge(`${own.name} / ${bull.name}`, own.rates[action], bull.rates[action], undefined);
+    judge(`${own.name} / ${onEtcd.name}`, own.rates[action], onEtcd.rates[action], {
+      floor: action === 'work' ? 1.2 : undefined,
+      ofRelease: medianRatio(own.rates[action], earlier.rates[action]),
+    });
+    judge(`${own.name} / ${bull.name}`, own.rates[action], bull.rates[action]);
   }
   return Object.fromEntries(loads.map(({ name, rates }) => [name, rates]));
 }

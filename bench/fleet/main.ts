@@ -3,7 +3,7 @@
 //
 //   --clients 500 --workers 2     size of the fleet, and number of its processes. More clients need more cores, or the run measures
 //                                 their shared event loops. test/sim/fleet/crowd.slow.test.ts restarts 1,000 in virtual time
-//   --before ac16f633             also measures an earlier commit, servers and SDK, in the phases ticks and rest
+//   --before ac16f633             commit whose servers and SDK also run the phases ticks, rest and setting. Default: the last release
 //   --etcd PATH                   default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that keys/build.sh builds
 //   --subjects ours,etcd          of before, ours, etcd
 //   --phases ticks,rest           after the start: of ticks, rest, setting, leader, restart, overload; or none
@@ -22,6 +22,7 @@ import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { describeError } from '@conclave/wire';
 import { median } from '../figures.ts';
+import { keptShare } from '../floors.ts';
 import { chosen, positive, subjectsOf } from '../keys/options.ts';
 import type { Subject } from '../keys/subjects.ts';
 import { type Goal, Table } from '../keys/table.ts';
@@ -159,7 +160,7 @@ async function measure(subject: Subject, plan: Plan, record: PhasesOptions['reco
   const fleet = new Phases({ ...plan, store, workers, isLight, record });
   await fleet.start(!isLight);
   for (const phase of plan.phases) {
-    if (isEarlier && phase !== 'ticks' && phase !== 'rest') continue;
+    if (isEarlier && !['ticks', 'rest', 'setting'].includes(phase)) continue;
     // Ticks would blur the count of the requests that a setting causes.
     await fleet.schedule(!isLight && phase !== 'rest' && phase !== 'setting');
     await fleet.run(phase);
@@ -179,12 +180,9 @@ function addComparisons(table: Table, subjects: readonly Subject[]): void {
   const earlier = subjects.find(isEarlierCommit)?.name;
   if (etcd !== undefined) judge('start: clients of our SDK not up on etcd', figure(etcd, 'start: clients not up'), 0);
   if (earlier === undefined) return;
-  for (const [title, floor] of [
-    [cpuWithTicks, 0.5],
-    [cpuAtRest, 1],
-  ] as const) {
+  for (const title of [cpuWithTicks, cpuAtRest]) {
     const ours = figure('ours', title);
-    if (!Number.isNaN(ours)) judge(`${title}, divided by that of ${earlier}`, ours / figure(earlier, title), floor);
+    if (!Number.isNaN(ours)) judge(`${title}, divided by that of ${earlier}`, ours / figure(earlier, title), 1 / keptShare);
   }
 }
 

@@ -1,7 +1,7 @@
 // `npm run bench -- keys`: compares the server with etcd on random keys, through etcd's Go client, and exits with 1 if a floor is
 // missed. Needs Linux, Go, and a machine on which nothing else runs: the disk's counters include all processes.
 //
-//   --before 00a60365          also measures an earlier commit; puts, gets, ranges and locks must keep 0.9 of its rates
+//   --before 00a60365          measures this commit instead of the last release; puts, gets, ranges and locks must keep 0.9 of its rates
 //   --etcd PATH                default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that build.sh builds
 //   --subjects ours,etcd       of ours, before, etcd
 //   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000)
@@ -137,7 +137,10 @@ export async function benchKeys(options: Options): Promise<unknown> {
   if (deviceOf(dir) === undefined) console.log(`${dir} is on no block device, so the disk's figures are missing. Choose another --dir.`);
   // The stores end their processes and remove their data at the exit.
   for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
-  const table = new Table(subjects.map(({ name }) => name));
+  const table = new Table(
+    subjects.map(({ name }) => name),
+    options.before !== undefined,
+  );
   for (const { members, cycles, rows, goals, ...plan } of scenes) {
     const keys = Math.max(keysMin, Math.round(plan.keys * scale));
     const label = `${members > 1 ? `${members} members, ` : ''}${keys.toLocaleString('en-US')} keys`;

@@ -1,15 +1,14 @@
 /** Reads the options that the benchmarks `keys` and `fleet` share. A wrong value ends the process. */
+import { lastRelease } from '../floors.ts';
 import { earlierSubject, etcdSubject, ourSubject, type Subject } from './subjects.ts';
 
 type Options = Readonly<Partial<Record<string, string>>>;
 
 export function subjectsOf(options: Options): readonly Subject[] {
-  const { before, etcd, 'node-flags': nodeFlags = '' } = options;
-  return chosen(options, 'subjects', ['before', 'ours', 'etcd']).flatMap((name) => {
+  const { before = lastRelease, etcd, 'node-flags': nodeFlags = '' } = options;
+  return chosen(options, 'subjects', ['before', 'ours', 'etcd']).map((name) => {
     if (name === 'ours') return ourSubject(nodeFlags.split(' ').filter(Boolean));
-    if (name === 'etcd') return etcdSubject(etcd);
-    if (before !== undefined) return earlierSubject(before);
-    return options['subjects'] === undefined ? [] : refuse('the subject before needs a commit: add --before COMMIT');
+    return name === 'etcd' ? etcdSubject(etcd) : earlierSubject(before);
   });
 }
 

@@ -1,4 +1,5 @@
-import { median, spread } from '../figures.ts';
+import { median, medianRatio, spread } from '../figures.ts';
+import { verdictBelowFloor } from '../floors.ts';
 
 /** Limits for our figure divided by etcd's, or with `isAbsolute` for our figure itself. */
 export interface Goal {
@@ -23,8 +24,11 @@ export class Table {
   readonly #subjects: readonly string[];
   readonly #peer: string | undefined;
   readonly #before: string | undefined;
+  readonly #checksBefore: boolean;
 
-  constructor(subjects: readonly string[]) {
+  /** @param checksBefore - applies `floorOfBefore`, which needs more rounds than the default to stand out from the noise */
+  constructor(subjects: readonly string[], checksBefore = false) {
+    this.#checksBefore = checksBefore;
     this.#subjects = subjects;
     this.#peer = subjects.find((name) => name.startsWith('etcd'));
     this.#before = subjects.includes('ours') ? subjects.find((name) => name !== 'ours' && name !== this.#peer) : undefined;
@@ -71,7 +75,7 @@ export class Table {
     if (this.#before === undefined) return [];
     const ours = rounds['ours'] ?? [];
     const before = rounds[this.#before] ?? [];
-    if (goal?.floorOfBefore === undefined) return [shownRatio(ours, before), '', ''];
+    if (!this.#checksBefore || goal?.floorOfBefore === undefined) return [shownRatio(ours, before), '', ''];
     const { floorOfBefore, isMinimum } = goal;
     const value = medianRatio(ours, before);
     const isReached = isMinimum ? value >= floorOfBefore : value <= floorOfBefore;
@@ -85,12 +89,14 @@ export class Table {
     const value = goal.isAbsolute ? median(ours) : medianRatio(ours, theirs ?? []);
     if (Number.isNaN(value)) return 'NOT MEASURED';
     const reaches = (limit: number | undefined): boolean => limit !== undefined && (goal.isMinimum ? value >= limit : value <= limit);
-    return reaches(goal.aim) ? 'aim' : goal.floor === undefined ? '' : reaches(goal.floor) ? 'floor' : 'MISSED';
+    if (reaches(goal.aim)) return 'aim';
+    if (goal.floor === undefined) return '';
+    if (reaches(goal.floor)) return 'floor';
+    // A floor of 0 counts losses, which no release excuses.
+    if (goal.floor === 0) return 'MISSED';
+    const ratio = medianRatio(ours, rounds[this.#before ?? ''] ?? []);
+    return verdictBelowFloor(goal.isMinimum ? ratio : 1 / ratio);
   }
-}
-
-function medianRatio(own: readonly number[], theirs: readonly number[]): number {
-  return median(own.map((one, at) => one / (theirs[at] ?? Number.NaN)));
 }
 
 function shownRatio(own: readonly number[], theirs: readonly number[]): string {

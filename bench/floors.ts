@@ -1,0 +1,36 @@
+// A ratio to a peer depends on the machine. So benchmarks also measure the last release, and fail only where this tree has fallen behind.
+import { versions } from '../test/release/versions.ts';
+import { medianRatio, spread } from './figures.ts';
+
+/** Commit that runs beside this tree, unless `--before` names another. */
+export const lastRelease: string = Object.values(versions).at(-1)!;
+
+/** Share of the release's speed that this tree must keep. The medians of two runs of one tree differ by up to a fifth. */
+export const keptShare = 0.8;
+
+/**
+ * Judges a figure that is below its floor. If the release is no better, the floor is out of this machine's reach, and counts as an aim.
+ *
+ * @param ofRelease - how many times better this tree is than the release; NaN if that was not measured
+ */
+export function verdictBelowFloor(ofRelease: number): 'an aim; no worse than the release' | 'MISSED' {
+  return ofRelease >= keptShare ? 'an aim; no worse than the release' : 'MISSED';
+}
+
+interface Floor {
+  readonly floor: number | undefined;
+  /** How many times better this tree is than the release. */
+  readonly ofRelease: number;
+}
+
+/** Prints the ratio of two subjects, and fails the benchmark if it misses its floor. */
+export function judge(title: string, ours: readonly number[], theirs: readonly number[], goal?: Floor): void {
+  const line = `  ${title}: ${spread(ours, theirs)}`;
+  if (goal?.floor === undefined) console.log(line);
+  else if (medianRatio(ours, theirs) >= goal.floor) console.log(`${line}, floor ${goal.floor} met`);
+  else {
+    const verdict = verdictBelowFloor(goal.ofRelease);
+    if (verdict === 'MISSED') process.exitCode = 1;
+    console.log(`${line}, below ${goal.floor}: ${verdict} (${goal.ofRelease.toFixed(2)} of it)`);
+  }
+}
