@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/guides/observability.md has the scrape configuration, with the job names that they expect.
+# Alert rules for Prometheus. docs/guides/upkeep.md has the scrape configuration, with the job names that they expect.
 # Helm reads only files inside a chart, so deploy/helm/alerts.yaml is a copy of deploy/alerts.yaml.
 groups:
   - name: conclave-dashboard
@@ -17,21 +17,21 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The store does not serve the dashboard at {{ $labels.instance }}.
-          description: Run conclave doctor for the cause and the cure.
+          description: Run conclave doctor for the cause and the fix.
 
       - alert: ConclaveCriticalFinding
         expr: conclave_doctor_findings{severity="critical"} > 0 and on (job, instance) conclave_store_up == 1
         for: 2m
         annotations:
           summary: "{{ $labels.code }} in {{ $labels.area }}{{ with $labels.subject }}: {{ . }}{{ end }}"
-          description: Work is not being done, or is about to stop. Run conclave doctor for the evidence and the cure.
+          description: Work is not being done, or is about to stop. Run conclave doctor for the evidence and the fix.
 
       - alert: ConclaveWarningFinding
         expr: conclave_doctor_findings{severity="warning"} > 0
         for: 15m
         annotations:
           summary: "{{ $labels.code }} in {{ $labels.area }}{{ with $labels.subject }}: {{ . }}{{ end }}"
-          description: Run conclave doctor for the evidence and the cure.
+          description: Run conclave doctor for the evidence and the fix.
 
       - alert: ConclaveNotChecked
         expr: (conclave_doctor_area_checked == 0 or conclave_sample_ok == 0) and on (job, instance) conclave_store_up == 1
@@ -49,7 +49,7 @@ groups:
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: The member at {{ $labels.instance }} does not answer.
+          summary: The member at {{ $labels.instance }} does not respond.
           description: Start it again before another one fails. conclave status shows the members.
 
       - alert: ConclaveMajorityDown
@@ -57,7 +57,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: At least half of the members of {{ $labels.job }} do not answer.
+          summary: At least half of the members of {{ $labels.job }} do not respond.
           description: Without a majority, the cluster takes no writes. Start the members again.
 
       # A target that discovery drops has no `up` at all. Unlike absent(), this is silent if no member was ever scraped.
@@ -76,9 +76,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No member of {{ $labels.job }} serves.
-          description: conclave status shows the cause and the cure. If the data is lost, restore a backup.
+          description: conclave status shows the cause and the fix. If the data is lost, restore a backup.
 
-      # With its backups lost too, conclave serve begins an empty cluster, which looks healthy.
+      # With its backups lost too, conclave serve bootstraps an empty cluster, which looks healthy.
       - alert: ConclaveDataLost
         expr: >-
           max by (job) (etcd_debugging_mvcc_current_revision and on (job, instance) etcd_server_has_leader == 1)
@@ -142,7 +142,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The cluster {{ $labels.job }} has the alarm {{ $labels.alarm_type }}, and refuses writes.
-          description: Run conclave doctor for the cure.
+          description: Run conclave doctor for the fix.
 
       - alert: ConclaveMachineNotServing
         expr: conclave_serve_state{state="serving"} == 0
@@ -158,7 +158,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The machine at {{ $labels.instance }} does not reach all others.
-          description: conclave status shows which are silent.
+          description: conclave status shows which machines do not respond.
 
       - alert: ConclaveBackupFailing
         expr: max by (job) (conclave_serve_backup_failing > 0 or conclave_serve_backup_late > 0)

@@ -1,25 +1,25 @@
-# docs/reference/upkeep.md has the steps for backups to a bucket, the dashboard and larger volumes.
+# See docs/guides/kubernetes.md. The chart warns about values that it does not know.
 
 # Image that you have built from deploy/Containerfile. Required.
 image: ""
 imagePullSecrets: []
 
-# Existing Secret, whose key cluster.secret has the output of `conclave secret`.
+# Existing Secret whose cluster.secret key holds the output of `conclave secret`.
 secretName: conclave
 
 # Number of members. Raising it restarts no pod. Before lowering it, run `conclave members remove` for the last pods.
 replicas: 3
 
-# Further arguments of `conclave serve`, such as [--backup-interval, 30m].
+# Extra arguments for `conclave serve`, such as [--backup-interval, 30m].
 args: []
 
-# Runs the pods without `conclave serve`, for `conclave serve restore` and `conclave serve reset`. Delete all pods after changing it.
+# Runs the pods without the server, so that you can restore or reset them. Delete all pods after changing it.
 idle: false
 
-# The chart refuses an upgrade that would take the majority away, and names a number. Set it here to force that one upgrade.
+# The chart refuses an upgrade that would lose the quorum. To force that one upgrade, set this to the number in the error.
 force: 0
 
-# Each pod has both volumes. An empty class means the default one. Kubernetes refuses a later change: see the steps for larger volumes.
+# Each pod has both volumes. An empty storageClass means the default class. To resize them later, see "Larger volumes" in the guide.
 volumes:
   data: { size: 8Gi, storageClass: "" }
   backups: { size: 32Gi, storageClass: "" }
@@ -32,12 +32,12 @@ resources:
 # Never puts two members on one node, so it needs a node for each. Without it, a drain can leave a majority on one node.
 strictSpread: false
 
-# Placement of the members, as in the spec of a pod.
+# Scheduling of the members, as in a pod spec.
 nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
-# Replaces the even spread over nodes and zones. A constraint without a labelSelector gets that of the members.
+# Replaces the even spread over nodes and zones. A constraint without a labelSelector selects the members.
 topologySpreadConstraints: []
 
 # Labels of all objects and pods, but not of volume claims. They cannot replace app.kubernetes.io/name or app.kubernetes.io/instance.
@@ -48,22 +48,22 @@ annotations: {}
 podLabels: {}
 podAnnotations: {}
 
-# Further variables, volumes and mounts of the members, as in the spec of a pod. Idle pods have them too.
+# Extra environment variables, volumes and mounts for the members, as in a pod spec. Idle pods have them too.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Numbers of the user and group of all pods, or `auto` where the platform assigns them. They own the data, so choose them at the install.
+# UID and GID for all pods, or `auto` if the platform assigns them. They own the data, so do not change them later.
 user: 1000
 # Default: the same as `user`.
 group: ""
-# Existing ServiceAccount of the members, such as one that your cloud lets write to a bucket.
+# Existing ServiceAccount for the members, for example one with write access to your backup bucket.
 serviceAccountName: ""
 
-# Service RELEASE-client, which leads only to ready members, for clients that take one address.
+# Service RELEASE-client, which routes to ready members, for clients that accept only one address.
 clientService:
   enabled: false
-  # The certificate has only the names inside Kubernetes. From outside, verify it for the server name RELEASE-client.
+  # The certificate covers only in-cluster names. External clients must set the TLS server name to RELEASE-client.
   type: ClusterIP
   annotations: {}
 
@@ -83,11 +83,11 @@ prometheusRule:
 # Dashboard with personal logins, behind the Service RELEASE-dashboard at port 2390. It has no TLS: put an ingress with TLS in front.
 dashboard:
   enabled: false
-  # Existing Secret. Its key `url` has a URL from `conclave access add`, and `token` a random text for podMonitor. Default: RELEASE-dashboard.
+  # Existing Secret with the keys `url` (from `conclave access add`) and `token` (a random string, for podMonitor). Default: RELEASE-dashboard.
   secretName: ""
-  # Names under which browsers reach it. `kubectl port-forward` needs none.
+  # Host names that browsers use to reach it. `kubectl port-forward` needs none.
   hosts: []
-  # Further arguments of `conclave ui`, such as [--name, production].
+  # Extra arguments for `conclave ui`, such as [--name, production].
   args: []
   # Default: requests of 100m CPU and 256Mi, and a limit of 1Gi.
   resources: {}

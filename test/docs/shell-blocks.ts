@@ -13,6 +13,7 @@ export const ownTests: Readonly<Record<string, readonly string[]>> = {
   'test/product/frameworks/guides.proof.ts': ['nestjs'],
   'test/docs/production/manual-setup.proof.ts': ['manual-setup'],
   'test/docs/production/production.proof.ts': ['production', 'serve', 'disaster-recovery'],
+  'test/release/deploy/deploy.proof.ts': ['kubernetes'],
 };
 
 /** Sections of the manual setup that need no systemd. cluster-guides.proof.ts runs each with the guide of this name. */

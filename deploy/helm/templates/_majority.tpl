@@ -13,7 +13,7 @@ for a lower pod that is down. Without a cluster, as in `helm template`, lookup f
     {{- $isIdle := not (first .spec.template.spec.containers).readinessProbe }}
     {{- if not $isIdle }}
       {{- with include "conclave.danger" (dict "root" $ "set" .) }}
-        {{- fail (printf "%s To accept an outage, add --set force=%d. See \"In Kubernetes\" in docs/reference/upkeep.md." . $.Release.Revision) }}
+        {{- fail (printf "%s To accept an outage, add --set force=%d. See \"A refused upgrade\" in docs/guides/kubernetes.md." . $.Release.Revision) }}
       {{- end }}
     {{- end }}
   {{- end }}

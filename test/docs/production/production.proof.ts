@@ -273,10 +273,10 @@ test.runIf(isWhole)('moves from a conclave-server with TLS and users, and keeps 
     await shell('m4', 'kill "$(cat /etc/systemd/old)"');
   }
   expect(await withUrl(oldUrl('cart', 'm2.internal'), 'get cart/items')).toBe('8');
-  const newUrl = await asRoot('m1', tasks.below('Use your own authority'));
+  const newUrl = await asRoot('m1', tasks.below('Use your own CA'));
   expect(await withUrl(newUrl, 'lock search/index -- echo held')).toBe('held');
 });
 
 test.runIf(isWhole)('has run every block of the guides', () => {
-  expect([...guide.unused, ...tasks.unused].filter((block) => !/^(docker|kubectl) /m.test(block))).toEqual([]);
+  expect([...guide.unused, ...tasks.unused].filter((block) => !/^docker /m.test(block))).toEqual([]);
 });

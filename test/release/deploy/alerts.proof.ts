@@ -164,7 +164,7 @@ test('the chart has a copy of the alert rules', () => {
 });
 
 test('the scrape configuration of the guide is valid', () => {
-  const [yaml = ''] = blocksOf('docs/guides/observability.md', ['yaml']);
+  const [yaml = ''] = blocksOf('docs/guides/upkeep.md', ['yaml']);
   expect(yaml).toContain('job_name: conclave-dashboard');
   using dir = new ScratchDir('scrape');
   writeFileSync(join(dir.path, 'prometheus.yaml'), yaml);

@@ -162,6 +162,20 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
     return await kubernetes.request(`/apis/apps/v1/namespaces/${namespace}/statefulsets/conclave`);
   }
 
+  test('the manual installs the chart, with the Secret that it mounts', async () => {
+    await using kubernetes = await startKubernetes();
+    using folder = new ScratchDir('install');
+    const [generate, create, install = '', ...rest] = blocksOf(manualPage, ['sh']).join('').trim().split('\n');
+    expect(rest).toEqual([]);
+    expect(generate).toBe('conclave secret > cluster.secret');
+    writeFileSync(`${folder.path}/cluster.secret`, (await conclave(['secret'])).stdout);
+    await kubernetes.shell(`cd ${folder.path}; ${create}`);
+    // Without a kubelet, no pod becomes ready.
+    await kubernetes.helm(...install.replace(' --wait', '').split(' ').slice(1));
+    const secretName = await kubernetes.shell("kubectl get statefulset conclave -o 'jsonpath={..secretName}'");
+    expect(await kubernetes.request(`/api/v1/namespaces/default/secrets/${secretName.trim()}`)).toHaveProperty(['data', 'cluster.secret']);
+  });
+
   test('the API server accepts the chart, and its pods at the restricted security level', async () => {
     await using kubernetes = await startKubernetes();
     await prepareNamespace(kubernetes);
@@ -301,7 +315,7 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
     const file = (await filesAt(idle)).sort().at(-1)!;
     expect(file).toMatch(/\.db\.age$/);
     await network.exec(idle, 'sh', '-c', inPod('rclone copy').replace('FILE', file));
-    const restore = inPod('serve restore').replace('FILE', file).replace('< identity.txt', '');
+    const restore = inPod('--identity-file').replace('FILE', file).replace('< identity.txt', '');
     await network.exec(idle, 'sh', '-c', `echo ${identity} | ${restore}`);
     const restored = await podsIn('new');
     await start(restored);

@@ -1,7 +1,7 @@
 /** Reads the steps for Kubernetes from the manual, so that the tests run them as printed. */
 import { readFileSync } from 'node:fs';
 
-export const manualPage = 'docs/reference/upkeep.md';
+export const manualPage = 'docs/guides/kubernetes.md';
 
 /** Returns the first command of kubectl that contains `part`. */
 export function printedCommand(part: string): string {
