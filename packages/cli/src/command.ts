@@ -75,7 +75,7 @@ export const commonOptions: Parameters = {
   '--secret-file <file>': 'Secret of a cluster of conclave serve, to log in as root over TLS. Default: CONCLAVE_SECRET_FILE',
   '--user <name>': 'User. The password comes from CONCLAVE_PASSWORD, ETCDCTL_PASSWORD, --password-file or a prompt',
   '--password-file <file>': 'File whose first line is the password',
-  '--cacert <file>': 'Authorities to trust for TLS',
+  '--cacert <file>': 'CA certificates to trust for TLS',
   '--cert <file>': 'Client certificate for TLS',
   '--key <file>': 'Private key of the client certificate',
   '--timeout <duration>': 'Time to wait for the connection, and for each request. Default: 5s',

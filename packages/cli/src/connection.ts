@@ -14,7 +14,7 @@ export interface Connection {
   readonly user: string | undefined;
   /** Undefined if it must come from `--password-file` or a prompt. */
   readonly password: string | undefined;
-  /** Gives the authorities and the login, where `options` and `user` leave them open. */
+  /** Gives the CAs and the login, where `options` and `user` leave them open. */
   readonly secretFile: string | undefined;
   /** Set if a service would read the same URL differently. */
   readonly warning?: string;

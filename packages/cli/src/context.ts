@@ -261,7 +261,7 @@ export class Context {
     const login = user === undefined ? {} : { credentials: { username: user, password: password ?? (await this.#passwordOf(user)) } };
     const { secrets, options: ofSecrets } = await openSecrets(connection);
     this.secrets = secrets;
-    // A line end that a URL has encoded is meant, and the SDK does not warn about bytes.
+    // A line break that is percent-encoded in the URL is deliberate. Passing the namespace as bytes avoids the SDK's warning.
     const { namespace = '' } = options;
     const meant = this.options.namespace === undefined && /[\r\n]/.test(namespace) && { namespace: Buffer.from(namespace) };
     const all = { identity: { application: 'conclave' }, signal: this.signal, ...options, ...meant, ...ofSecrets, ...login, ...more };

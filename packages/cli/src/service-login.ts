@@ -17,7 +17,7 @@ interface Credentials {
 export class ServiceLogin {
   readonly #cli: Context;
   readonly #route: Route;
-  /** Paths of the variables, and of the authorities if there are any. Empty without `--files`. */
+  /** Paths of the variables, and of the CAs if there are any. Empty without `--files`. */
   readonly files: readonly string[];
 
   private constructor(cli: Context, route: Route, files: readonly string[]) {

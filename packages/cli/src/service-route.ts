@@ -5,9 +5,9 @@ import type { Context } from './context.ts';
 import { Failure } from './failure.ts';
 
 interface Trust {
-  /** Empty if the authorities of Node are trusted. */
+  /** Empty if the CAs of Node are trusted. */
   readonly authorities: readonly X509Certificate[];
-  /** Set if the members send their authority, so that a URL need not contain it. */
+  /** Set if the members send their CA, so that a URL need not contain it. */
   readonly pin: string | undefined;
 }
 
@@ -19,7 +19,7 @@ export interface Route extends Trust {
   readonly servername: string | undefined;
 }
 
-/** Limits the length of the URL, to which each authority adds hundreds of characters. */
+/** Limits the length of the URL, to which each CA adds hundreds of characters. */
 const authoritiesMax = 10;
 
 /** Derives the route from the connection of the command. */
@@ -81,7 +81,7 @@ async function trustOf(cli: Context, tls: TlsOptions, deadlineMs: number): Promi
   if (tls.ca === undefined) {
     const pinned = chains.flat().find((one) => pinOf(one) === tls.pin);
     if (pinned === undefined) throw new Failure('unavailable', 'no member has sent the pinned authority in time: run the command again');
-    // The chains are not verified, so another authority counts only if the pinned key has signed it.
+    // The chains are not verified, so another CA counts only if the pinned key has signed it.
     const successor = chains.flat().find((one) => one.ca && pinOf(one) !== tls.pin && one.verify(pinned.publicKey));
     return { authorities: successor === undefined ? [pinned] : [pinned, successor], pin: newestPin(pinned) };
   }
@@ -93,7 +93,7 @@ async function trustOf(cli: Context, tls: TlsOptions, deadlineMs: number): Promi
     );
   const trusted = authorities.map(pinOf);
   const sent = chains.map((chain) => chain.filter((one) => one.ca).map(pinOf));
-  // An authority that is trusted but not sent may be the next one, which a pin would shut out.
+  // A CA that is trusted but not sent may be the next one, which a pin would shut out.
   const areAllSent = sent.every((pins) => trusted.every((pin) => pins.includes(pin)));
   const pinned = areAllSent ? chains[0]?.find((one) => one.ca && trusted.includes(pinOf(one))) : undefined;
   return { authorities, pin: pinned && newestPin(pinned) };

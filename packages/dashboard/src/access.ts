@@ -64,7 +64,7 @@ export class Access<Context> {
     this.#hosts = new Set([...loopback, ...hosts.map((host) => hostNameOf(host) ?? '')]);
   }
 
-  /** @param isScrape - set for the metrics, which are all that the token opens beside logins @throws Refusal */
+  /** @param isScrape - set for a metrics request. With logins enabled, the token grants access to nothing else. @throws Refusal */
   async admit(
     request: Request,
     context: Context,

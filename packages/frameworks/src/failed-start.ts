@@ -3,9 +3,9 @@ import type { Client } from '@conclave/sdk';
 import { invalidArgument } from './errors.ts';
 
 const checkMs = 250;
-/** Time in which a program that waits for nothing may try again after a failure, for example on another port. */
+/** Grace period in which an idle program may retry a failed start, for example on another port. */
 const retryMs = 1_000;
-/** The same time while any timer is pending, as for a call to the store. */
+/** Longer grace period that applies while a timer is pending, as during a call to the store. */
 const retryWithTimerMs = 10_000;
 
 interface Reactions {

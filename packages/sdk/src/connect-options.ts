@@ -23,9 +23,9 @@ export interface ConnectOptions {
    */
   readonly discovery?: DiscoveryOptions | undefined;
   /**
-   * Certificates for TLS: the trusted authorities, and the client's own certificate. Files are read again for each connection
+   * Certificates for TLS: the trusted CAs, and the client's own certificate. Files are read again for each connection
    * attempt, so replaced certificates take effect without a restart; open connections are kept. Default: endpoints with
-   * `https://` use TLS and are verified against Node's built-in authorities.
+   * `https://` use TLS and are verified against Node's built-in CAs.
    */
   readonly tls?: TlsOptions | undefined;
   /**

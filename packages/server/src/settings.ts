@@ -339,7 +339,7 @@ export const memberSettings = {
     default: '' as string,
     help: 'PEM file with the private key of --cert-file.',
   },
-  /** PEM file of authorities. Every TLS client must have a certificate from one of them. */
+  /** PEM file of CAs. Every TLS client must have a certificate from one of them. */
   trustedCaFile: {
     flag: 'trusted-ca-file',
     type: 'text',
@@ -409,7 +409,7 @@ export const memberSettings = {
     default: '' as string,
     help: 'PEM file with the private key of --peer-cert-file.',
   },
-  /** PEM file of authorities. Both ends of a TLS connection between members must have a certificate from one of them. */
+  /** PEM file of CAs. Both ends of a TLS connection between members must have a certificate from one of them. */
   peerTrustedCaFile: {
     flag: 'peer-trusted-ca-file',
     type: 'text',

@@ -9,7 +9,7 @@ export interface IssuedCertificate {
   readonly key: string;
 }
 
-/** Writes a new authority, and one certificate for servers and clients on 127.0.0.1, as `launchCluster` takes them. */
+/** Writes a new CA, and one certificate for servers and clients on 127.0.0.1, as `launchCluster` takes them. */
 export function writeTlsFiles(folder: string): { readonly caFile: string; readonly certFile: string; readonly keyFile: string } {
   const authority = new CertificateAuthority('test authority');
   const { cert, key } = authority.issue('member', ['127.0.0.1']);
@@ -25,12 +25,12 @@ export function writeTlsFiles(folder: string): { readonly caFile: string; readon
  * P-256 and SHA-256, and as much of RFC 5280 as Go and OpenSSL require.
  */
 export class CertificateAuthority {
-  /** Certificate of the authority as PEM. */
+  /** Certificate of the CA as PEM. */
   readonly pem: string;
   readonly #name: string;
   readonly #key: KeyObject;
 
-  /** @param parent makes this an intermediate authority. Default: it is a root. */
+  /** @param parent makes this an intermediate CA. Default: it is a root. */
   constructor(name: string, parent?: CertificateAuthority) {
     this.#name = name;
     this.#key = newKey();
@@ -51,7 +51,7 @@ export class CertificateAuthority {
     return { cert, key: key.export({ type: 'pkcs8', format: 'pem' }).toString() };
   }
 
-  /** Returns a certificate for the key of another authority, signed by this one. By default it has the name of the other. */
+  /** Returns a certificate for the key of another CA, signed by this one. By default it has the name of the other. */
   certify(other: CertificateAuthority, { name = other.#name, isExpired = false }: { name?: string; isExpired?: boolean } = {}): string {
     return certificate({ issuer: this.#name, issuerKey: this.#key, subject: name, key: other.#key, extensions: [certifies], isExpired });
   }
@@ -113,7 +113,7 @@ function signed(body: Buffer, key: KeyObject): Buffer {
   return sequence(body, algorithm, bitString(sign('sha256', body, key)));
 }
 
-/** The critical extension "basic constraints", which marks an authority. */
+/** The critical extension "basic constraints", which marks a CA. */
 const certifies = sequence(objectId('551d13'), der(0x01, Buffer.from([0xff])), octets(sequence(der(0x01, Buffer.from([0xff])))));
 
 function alternativeNames(hosts: readonly string[]): Buffer {

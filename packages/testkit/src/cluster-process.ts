@@ -109,7 +109,7 @@ export class ProcessCluster implements AsyncDisposable {
     return this.#members.map(({ name }) => name);
   }
 
-  /** Starts the founding members. Called once by {@link launchCluster}. */
+  /** Starts the initial members. Called once by {@link launchCluster}. */
   async found(size: number): Promise<void> {
     const addresses = await Promise.all(Array.from({ length: size }, () => this.#newAddress()));
     const initialCluster = addresses.map(({ name, advertisedPort }) => `${name}=${this.#url(advertisedPort)}`).join(',');

@@ -38,7 +38,7 @@ export interface EtcdOptions {
 export interface EtcdTls {
   readonly certFile: string;
   readonly keyFile: string;
-  /** Requires clients to have a certificate of these authorities. Default: accepts any client. */
+  /** Requires clients to have a certificate of these CAs. Default: accepts any client. */
   readonly clientCaFile?: string | undefined;
 }
 

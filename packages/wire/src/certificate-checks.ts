@@ -23,7 +23,7 @@ export function quotedName(name: string | undefined): string {
   return JSON.stringify((name ?? '').replaceAll('\n', ', '));
 }
 
-/** Returns why OpenSSL refuses a certificate for a use, with the cure. Undefined if it does not. */
+/** Returns why OpenSSL refuses a certificate for a use, with the fix. Undefined if it does not. */
 export function usageProblemOf(certificate: X509Certificate, use: CertificateUse): string | undefined {
   const { name, id, keyUsageBits } = uses[use];
   // Despite its name, this property holds the extended key usage.
@@ -37,7 +37,7 @@ export function usageProblemOf(certificate: X509Certificate, use: CertificateUse
   return 'lacks the key usage digitalSignature (etcd ignores that, OpenSSL does not): issue it again with keyUsage=digitalSignature added';
 }
 
-/** Returns why a certificate is not valid at a time, with the cure. Undefined if it is. */
+/** Returns why a certificate is not valid at a time, with the fix. Undefined if it is. */
 export function dateProblemOf({ validFrom, validTo }: X509Certificate, now: number): string | undefined {
   if (now > Date.parse(validTo)) return `expired on ${dateOf(validTo)}: renew it`;
   return now < Date.parse(validFrom) ? `is not valid before ${dateOf(validFrom)}: check the clock of this machine` : undefined;
@@ -69,7 +69,7 @@ export class CertificateWarnings {
     for (const certificate of withoutRoot(chain)) this.#checkDates(source, certificate);
   }
 
-  /** Checks only the authority that lasts longest: a bundle may well hold old ones. */
+  /** Checks only the CA that lasts longest: a bundle may well hold old ones. */
   checkAuthorities(source: string, authorities: readonly X509Certificate[]): void {
     const [longest] = authorities.toSorted((one, other) => Date.parse(other.validTo) - Date.parse(one.validTo));
     if (longest !== undefined) this.#checkDates(source, longest);

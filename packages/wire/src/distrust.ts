@@ -1,13 +1,13 @@
 /**
- * Reason why a client cannot trust a server, which no retry cures.
+ * Reason why a client cannot trust a server, which no retry fixes.
  *
  * - `no-pin`: the server is a member of `conclave serve`, and the client has neither `tls.pin` nor `tls.ca`.
- * - `wrong-ca`: the same, but `tls.ca` lacks its authority.
- * - `wrong-pin`: the certificate of the server is not from the authority in `tls.pin`.
+ * - `wrong-ca`: the same, but `tls.ca` lacks its CA.
+ * - `wrong-pin`: the certificate of the server is not from the CA in `tls.pin`.
  */
 export type Distrust = 'no-pin' | 'wrong-ca' | 'wrong-pin';
 
-/** Cause and cure of each kind. */
+/** Cause and fix of each kind. */
 export const distrustTexts: Readonly<Record<Distrust, string>> = {
   'no-pin':
     'the server is a member of "conclave serve", and this client lacks its pin: use the whole URL from "conclave access", up to ' +

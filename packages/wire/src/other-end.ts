@@ -22,7 +22,7 @@ const ambiguousFailure =
   /^(Protocol error|Failed to connect)$|socket disconnected|socket hang up|Connection closed before|ECONNRESET|EPIPE|wrong version number|packet length too long/;
 /** Alerts by which a server refuses the certificate of a client, or the lack of one. */
 const refusingAlert = /alert (?:.*certificate|unknown ca|access denied|decrypt error)/;
-/** Errors of OpenSSL for a certificate that no trusted authority has issued. */
+/** Errors of OpenSSL for a certificate that no trusted CA has issued. */
 const unknownIssuer = /unable to (get (local )?issuer|verify the first) certificate|self.signed certificate|certificate signature failure/;
 
 const isWebServer = 'a web server answered instead of etcd: check host and port';

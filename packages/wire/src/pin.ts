@@ -12,7 +12,7 @@ export function isPin(value: unknown): boolean {
   return typeof value === 'string' && /^[\w-]{43}$/.test(value);
 }
 
-/** Returns the server's certificate and its issuers. Node completes the chain from the trusted authorities, and checks no signature. */
+/** Returns the server's certificate and its issuers. Node completes the chain from the trusted CAs, and checks no signature. */
 export function chainOf(socket: TLSSocket): X509Certificate[] {
   const chain = new Set<DetailedPeerCertificate>();
   // A root names itself as its issuer.

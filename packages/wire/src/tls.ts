@@ -27,11 +27,11 @@ export type Pem = string | Uint8Array;
 
 /** Options for verifying the server and for authenticating this client. */
 export interface TlsOptions {
-  /** Certificates of the trusted authorities. An intermediate needs no root. Default: those of Node. */
+  /** Certificates of the trusted CAs. An intermediate needs no root. Default: those of Node. */
   readonly ca?: Pem | undefined;
   /**
-   * Trusts only the authority with this key: the SHA-256 of its SubjectPublicKeyInfo, in base64url. The server must send the
-   * authority's certificate in its chain. Signatures, host and dates are checked as with `ca`, which cannot be set as well.
+   * Trusts only the CA with this key: the SHA-256 of its SubjectPublicKeyInfo, in base64url. The server must send the
+   * CA's certificate in its chain. Signatures, host and dates are checked as with `ca`, which cannot be set as well.
    */
   readonly pin?: string | undefined;
   /** Certificate of this client, followed by any intermediate certificates. Requires `key`. Default: none. */
@@ -87,7 +87,7 @@ type Inputs = Readonly<Record<Name, Input | undefined>>;
 interface Parsed {
   readonly inputs: Inputs;
   readonly context: SecureContext;
-  /** Options of `context` other than the authorities. */
+  /** Options of `context` other than the CAs. */
   readonly own: SecureContextOptions;
   readonly authorities: readonly X509Certificate[];
   readonly chain: readonly X509Certificate[];
@@ -102,7 +102,7 @@ export class ClientTls {
   readonly #options: TlsOptions;
   readonly #warnings: CertificateWarnings;
   #parsed: Parsed | undefined;
-  /** Trusts the pinned authority. Set after a server was verified with it, and valid as long as the client's files are the same. */
+  /** Trusts the pinned CA. Set after a server was verified with it, and valid as long as the client's files are the same. */
   #pinned: { readonly parsed: Parsed; readonly context: SecureContext } | undefined;
 
   constructor(runtime: Runtime, options: TlsOptions) {
@@ -155,7 +155,7 @@ export class ClientTls {
 
   /** Returns the certificates that a server sends, unverified. Uses a connection of its own, on which no data is sent. */
   async presentedChain(address: string, signal: AbortSignal): Promise<X509Certificate[]> {
-    // Without authorities, Node adds no certificate to the chain.
+    // Without CAs, Node adds no certificate to the chain.
     const secureContext = createSecureContext({ ...this.#parsed?.own, ca: [] });
     const socket = await dial(this.#runtime, address, signal);
     const stop = (): void => void socket.destroy(new Error('Connection closed before the TLS handshake'));
@@ -181,7 +181,7 @@ export class ClientTls {
   }
 
   /**
-   * Lets OpenSSL verify the server, with a certificate of the pinned key as the only authority. Anyone can make such a certificate,
+   * Lets OpenSSL verify the server, with a certificate of the pinned key as the only CA. Anyone can make such a certificate,
    * but only the owner of the key can sign with it. So a forged one admits no other server, and is forgotten when it fails.
    */
   async #securePinned(socket: Socket, address: string, protocols: string[]): Promise<TLSSocket> {
@@ -223,7 +223,7 @@ export class ClientTls {
     });
   }
 
-  /** Returns the likeliest reason why a server refuses this client, with the cure. */
+  /** Returns the likeliest reason why a server refuses this client, with the fix. */
   refusal(): string {
     const { chain = [] } = this.#parsed ?? {};
     const [own] = chain;
@@ -274,7 +274,7 @@ async function read(name: Name, value: unknown): Promise<Input | undefined> {
   }
 }
 
-/** Joins a list of authorities, as Node's own option `ca` takes it. */
+/** Joins a list of CAs, as Node's own option `ca` takes it. */
 async function readAuthorities(values: readonly unknown[]): Promise<Input> {
   const inputs: Input[] = [];
   for (const value of values) inputs.push((await read('ca', value ?? ''))!);
@@ -303,7 +303,7 @@ function parse(inputs: Inputs): Parsed {
       ...(cert && { cert: chain.join('') }),
       ...(secret && { key: secret.export({ type: 'pkcs8', format: 'pem' }) }),
     };
-    // As in etcdctl, an intermediate authority may be trusted without its root.
+    // As in etcdctl, an intermediate CA may be trusted without its root.
     const context = createSecureContext({ ...own, ...(ca && { ca: authorities.join(''), allowPartialTrustChain: true }) });
     return { inputs, context, own, authorities, chain };
   } catch (error) {
@@ -314,7 +314,7 @@ function parse(inputs: Inputs): Parsed {
 
 function certificatesOf(name: Name, { bytes, source }: Input): X509Certificate[] {
   const { certificates, damaged } = certificatesIn(bytes);
-  // A damaged authority does not make a whole bundle useless.
+  // A damaged CA does not make a whole bundle useless.
   if (certificates.length > 0 && (damaged === 0 || name === 'ca')) return certificates;
   const found = damaged > 0 ? 'a damaged certificate' : 'no certificate';
   throw new TlsOptionError(`tls.${name} holds ${found}: expected PEM with a whole block "CERTIFICATE"`, source);

@@ -10,7 +10,7 @@ import { parseAccountName } from './roles.ts';
 import { isEnabled } from './users.ts';
 
 const nameArgument = { '<name>': { help: 'Name of the service or person', parse: parseAccountName } };
-const filesOption = { '--files <folder>': 'Also write the login and the authority to files, for etcdctl and other languages' };
+const filesOption = { '--files <folder>': 'Also write the login and the CA certificate to files, for etcdctl and other languages' };
 
 const processesShownMax = 20;
 

@@ -19,9 +19,9 @@ const nameArgument = {
 
 const authority: Command<{ name: string; days: number }> = {
   name: 'authority',
-  summary: 'Make an authority that signs certificates',
-  details: ['Keep its key on your own machine: whoever has it can act as any user or member. An authority is never overwritten.'],
-  examples: [['Make the authority for clients', 'conclave certs authority client-ca']],
+  summary: 'Make a certificate authority (CA) that signs certificates',
+  details: ['Keep its key on your own machine: whoever has it can act as any user or member. A CA is never overwritten.'],
+  examples: [['Make the CA for clients', 'conclave certs authority client-ca']],
   arguments: nameArgument,
   options: { '--days <days>': { help: 'Days for which it is valid', default: '3650', parse: parseDays }, ...dryRunOption },
   async run({ name, days }, cli) {
@@ -45,9 +45,9 @@ const issue: Command<{ name: string; authority?: string; host?: string[]; days: 
   ],
   arguments: nameArgument,
   options: {
-    '--authority <name>': 'Authority that signs, from the files NAME.pem and NAME.key. Required',
+    '--authority <name>': 'CA that signs, from the files NAME.pem and NAME.key. Required',
     '--host <host>': { help: 'IP address or host name of a member', isRepeatable: true, parse: parseHost },
-    '--days <days>': { help: 'Days for which it is valid, at most those of the authority', default: '365', parse: parseDays },
+    '--days <days>': { help: 'Days for which it is valid, at most those of the CA', default: '365', parse: parseDays },
     ...confirmOptions,
   },
   async run({ name, authority: signerName, host: hosts = [], days }, cli) {
@@ -67,10 +67,10 @@ const issue: Command<{ name: string; authority?: string; host?: string[]; days: 
 
 export const certs: Command = {
   name: 'certs',
-  summary: 'Make authorities and certificates for TLS',
+  summary: 'Make CAs and certificates for TLS',
   details: ['It works on files, and needs no store. Keys are P-256, have no passphrase, and can be read only by their owner.'],
   examples: [
-    ['Make an authority', 'conclave certs authority client-ca'],
+    ['Make a CA', 'conclave certs authority client-ca'],
     ['Make or renew a certificate', 'conclave certs issue m1 --authority client-ca --host 10.0.0.1'],
   ],
   verbs: [authority, issue],

@@ -50,7 +50,7 @@ const editOptions: Parameters = {
   ...dryRunOption,
 };
 const trialDetails = [
-  'With --stages, a few processes with the option report try the change, and it is written only after the last stage. If a stage fails, or the command ends, they return to the old value.',
+  'With --stages, a few processes with the option report try the change, and it is written only after the last stage. If a stage fails, or the command ends, they roll back to the old value.',
   checkDetails('the names in CONCLAVE_SERVICE and CONCLAVE_ENVIRONMENT'),
 ];
 
@@ -178,7 +178,7 @@ const promote: Command<Layer> = {
 const abort: Command<Layer> = {
   name: 'abort',
   isAlsoName: true,
-  summary: 'End a trial, so that its processes return to the old values',
+  summary: 'End a trial, so that its processes roll back to the old values',
   examples: [['End the trial that a pipeline runs', "conclave config abort cart --reason 'orders are slow'"]],
   arguments: serviceArgument,
   options: { ...environmentOption, ...reasonOption, ...dryRunOption },
@@ -427,7 +427,7 @@ async function showDryRun(input: Edit, { target, value }: { target: Target; valu
       ? 'The schema accepts it.'
       : `It cannot be checked: ${check.whyUnchecked}.`;
   const shown = await cli.forPeople(check);
-  // A new path that resembles another has no explanation.
+  // `why` rejects a new path that looks like a typo. The preview then shows no current value.
   const now = await cli.forPeople(await config.why(target, path, cli.request).catch(() => undefined));
   // An origin has only a part of an object.
   const isWhole = now?.hidden === null && (typeof now.value !== 'object' || Array.isArray(now.value));

@@ -35,14 +35,14 @@ export const doctor: Command = {
       view,
     });
     cli.soundsComplete = true;
-    // Also a critical finding leaves areas that say "none".
+    // An area may have passed only because this namespace is empty, even if another area has a critical finding.
     if (last?.checks.some(({ state }) => state === 'passed')) await cli.nameOtherNamespaces();
     cli.suggestPrefix(last?.checks ?? []);
     if (last !== undefined && cli.options.watch !== true) cli.exitCode = exitCodeOf(last);
   },
 };
 
-/** Adds the doctor's cure to the error of a store that cannot be reached. */
+/** Adds the doctor's fix to the error of a store that cannot be reached. */
 async function failWithCure(error: unknown, cli: Context): Promise<never> {
   const failure = failureOf(error, cli.address);
   if (failure.kind !== 'unavailable') throw error;

@@ -59,6 +59,7 @@ function verbOf(kind: Kind): Command<{ name: string }> {
   return {
     name: kind.name,
     summary: `Forget ${noun === 'election' ? 'an' : 'a'} ${noun} that has died or stopped${loss}`,
+    details: kind.name === 'job' ? ['To let work of "once", such as a migration, run again, use "conclave jobs forget".'] : [],
     examples: [[`Forget a retired ${noun}`, `conclave forget ${kind.name} ${kind.example} --reason retired`]],
     arguments: { '<name>': `Name of the ${noun}` },
     options: { ...reasonOption, ...confirmOptions },

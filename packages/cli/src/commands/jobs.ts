@@ -93,6 +93,7 @@ const once: Command<object> = {
 const forget: Command<{ name: string }> = {
   name: 'forget',
   summary: 'Forget that work of "once" is done, so that it runs again',
+  details: ['To retire a scheduled job instead, use "conclave forget job".'],
   examples: [['Let a migration run again', 'conclave jobs forget migrate-42']],
   arguments: { '<name>': 'Name from "conclave jobs once"' },
   options: { ...reasonOption, ...confirmOptions },

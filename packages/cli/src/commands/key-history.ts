@@ -153,7 +153,7 @@ export const undelete: Command<{ key: string; prefix?: boolean; revision?: strin
     if (revision === undefined && !last.isDeleted)
       throw new Failure('conflict', `"${name}" exists, so nothing was written`, '--revision restores an earlier value.');
     const from = revision ?? `${BigInt(last.revision) - 1n}`;
-    // The restore explains a revision that the store does not have.
+    // This read is only for the preview. If the revision is unavailable, the restore itself reports that.
     const earlier = await (await cli.connect()).get(key, { revision: BigInt(from), ...cli.request }).catch(() => undefined);
     const plan = [
       `This ${last.isDeleted ? 'brings back' : 'replaces'} "${name}" with its value at revision ${from}.`,

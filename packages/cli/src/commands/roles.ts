@@ -64,7 +64,7 @@ const grant: Command<KeysInput & { type: PermissionType }> = {
     ['Let a role use its own keys', 'conclave roles grant shop readwrite shop/ --prefix'],
     ['Let it read everything', "conclave roles grant shop read '' --prefix"],
   ],
-  arguments: { ...roleArgument, '<type>': { help: 'read, write or readwrite', choices: ['read', 'write', 'readwrite'] }, ...keyArgument },
+  arguments: { ...roleArgument, '<type>': { help: 'Type of the permission', choices: ['read', 'write', 'readwrite'] }, ...keyArgument },
   options: { ...keyOptions, ...reasonOption, ...confirmOptions },
   complete: completeRole,
   async run(input, cli) {

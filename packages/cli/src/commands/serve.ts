@@ -143,7 +143,7 @@ const reset: Command<{ dataDir?: string; backupDir?: string }> = {
   ],
   options: {
     ...dataDirOption,
-    '--backup-dir <folder>': { help: 'Folder whose backups no longer keep a new cluster from being founded', parse: parsePath },
+    '--backup-dir <folder>': { help: 'Folder whose backups should no longer block the bootstrap of a new cluster', parse: parsePath },
     ...confirmOptions,
   },
   async run(input, cli) {
@@ -215,7 +215,7 @@ function dataDirOf({ dataDir }: { readonly dataDir?: string }): string {
   return dataDir;
 }
 
-/** Passes on an error of the server, whose message has the cause and the cure. */
+/** Passes on an error of the server, whose message has the cause and the fix. */
 function refuse(error: Error): never {
   throw new Failure(error.name === 'TypeError' || error.name === 'UsageError' ? 'usage' : 'failed', error.message);
 }

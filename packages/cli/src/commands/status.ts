@@ -70,7 +70,7 @@ function view(cluster: ClusterStatus, cli: Context): View {
         machines.length > 0 && ['Backup', latestBackupOf(machines)],
       ]),
     ],
-    // The message of a machine that is held up has the cure already.
+    // The message of a machine that is held up has the fix already.
     health !== 'healthy' &&
       (heldUpIn(machines) === undefined || cluster.alarms.length > 0) && [
         '',

@@ -10,7 +10,7 @@ export async function connectorOf(cli: Context, own: Logger): Promise<ConnectAs>
   const { where } = connection;
   const { credentials: _, namespace: __, tls, ...shared } = connection.options;
   const options = { ...shared, ...(tls && { tls: { ca: tls.ca, pin: tls.pin, servername: tls.servername } }) };
-  // With a user, the secret file gives only the authorities.
+  // With a user, the secret file gives only the CAs.
   const trust = (await openSecrets({ ...connection, options, user: '' })).options.tls;
   const log: Logger = {
     debug() {},

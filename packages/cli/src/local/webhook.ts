@@ -22,7 +22,7 @@ export async function postToWebhook(
     if (isConclaveError(error, 'invalid-argument')) throw new Failure('usage', `${file}: ${error.message}`);
     if (!isConclaveError(error, 'permission-denied')) throw error;
     const command = `conclave access add webhook --operator${cli.namespace === undefined ? '' : ` --namespace ${shellWord(cli.namespace)}`}`;
-    // As a hint, the command would get the login of this run, which may not add users.
+    // The command goes in the message, because hints get this run's login appended, which may not be allowed to add users.
     throw new Failure(
       'denied',
       `the webhook stores its position, so it needs the login of an operator: run "${command}" with --secret-file or as the user root`,

@@ -68,7 +68,7 @@ export function evaluations({ flags, evaluators }: FlagList, context: FlagContex
 export function hiddenDifference(difference: FlagDifference, hide: <T>(result: T) => T): FlagDifference {
   const { kind, name, action, old, value, summary } = difference;
   const text = (json: unknown): string | null => (json === null ? null : JSON.stringify(json));
-  // The name of a flag counts for its secrets only in an edit of the journal.
+  // Wraps the difference as a journal edit, the only shape in which `hide` also recognises a secret by the flag's name.
   const edit = hide({ name, key: name, old: text(old), value: text(value), hidden: null as string | null, summary: summary ?? '' });
   if (edit.hidden === null) return hide(difference);
   const masked = (json: unknown): string | null => (json === null ? null : edit.summary);

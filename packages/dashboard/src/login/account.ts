@@ -53,7 +53,7 @@ export class Account {
     return this.#verified.mayWrite;
   }
 
-  /** Takes over the client of a later login. Other rights get a new desk, because etcd goes on serving a watch that it would now refuse. */
+  /** Switches to a newer login's client if the permissions have changed, because etcd does not check open watches again. */
   renew(verified: Verified): void {
     if (this.#isClosed || verified.rights === this.#verified.rights) {
       void verified.client.close();

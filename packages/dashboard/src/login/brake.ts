@@ -2,7 +2,7 @@ import { type Client, sleep } from '@conclave/sdk';
 import { Refusal } from '../refusal.ts';
 import { isWrongLogin } from './account.ts';
 
-/** Logins at one time. A failed one keeps its place for `failureMs`, which limits the guesses at all names together. */
+/** Limit of concurrent logins. A failed one holds its slot for `failureMs`, which rate-limits guessing across all user names. */
 const attemptsMax = 8;
 const failureMs = 1_000;
 /** Failures in a row that a name has without a pause. */

@@ -36,7 +36,7 @@ export function gapMessage(after: string, before: string): Message {
   return { id: `gap-${before}`, text };
 }
 
-/** Returns the title of a finding. Its evidence and its cure may quote values. */
+/** Returns the title of a finding. Its evidence and its fix may quote values. */
 export function titleOf(finding: Finding): string {
   const { title, area, subject } = withoutSecrets(finding);
   return asText(subject === null && finding.count > 1 ? `${title} in ${area}` : title, sentenceCharactersMax);

@@ -12,6 +12,7 @@ import { requestOf } from '../core/options.ts';
  * @hidden
  */
 export interface AccessChange {
+  /** Later releases may add actions. */
   readonly action: 'add' | 'change' | 'rotate' | 'grant' | 'revoke' | 'remove';
   /** `access` is the role with the users that `access.add` manages. */
   readonly of: 'access' | 'user' | 'role';

@@ -59,7 +59,10 @@ export interface AppService {
 
 /** Something that a process holds, or waits for. */
 export interface AppHolding {
-  /** The kind `shards` stands for the membership in a group, and `barrier` for the participation in a barrier or latch. */
+  /**
+   * The kind `shards` stands for the membership in a group, and `barrier` for the participation in a barrier or latch.
+   * Later releases may add kinds.
+   */
   readonly kind: 'lock' | 'leadership' | 'semaphore' | 'shards' | 'barrier';
   readonly name: string;
   readonly isWaiting: boolean;
@@ -86,6 +89,7 @@ export interface AppSettings {
 
 /** Service, job, group of shards or election whose last process belonged to the application. */
 export interface AppAbsence extends Absence {
+  /** Later releases may add kinds. */
   readonly kind: 'service' | 'job' | 'shards' | 'election';
 }
 

@@ -13,7 +13,7 @@ export interface MachineInfo {
    * `waiting` ends once the other machines are there, and `stopped` needs a person. Null if it does not answer.
    */
   readonly state: string | null;
-  /** Cause of the state, with the cure if there is one, or the reason why it does not answer. */
+  /** Cause of the state, with the fix if there is one, or the reason why it does not answer. */
   readonly message: string;
   /** Null without `--backup-dir`, and if it does not tell. */
   readonly backup: {
@@ -21,10 +21,10 @@ export interface MachineInfo {
     readonly latestAt: string | null;
     /** True if no backup is younger than two intervals. */
     readonly isLate: boolean;
-    /** Cause and cure, if the last attempt or its `--backup-command` failed. */
+    /** Cause and fix, if the last attempt or its `--backup-command` failed. */
     readonly failure: string | null;
   } | null;
-  /** Faults that do not keep it from serving, each with cause and cure. The codes are the doctor's. Missing if there are none. */
+  /** Faults that do not keep it from serving, each with cause and fix. The codes are the doctor's. Missing if there are none. */
   readonly warnings?: readonly { readonly code: string; readonly message: string }[];
 }
 

@@ -131,7 +131,7 @@ export class StatusReader {
     return await Promise.all(warm.map((answer) => this.#caughtUp(answer, { call, index, within })));
   }
 
-  /** Asks a member until it has applied `index`. A count of entries says little: one may be minutes old, and a thousand a moment. */
+  /** Polls a member until it has applied `index`. Lag is judged by time, because the number of entries depends on the write rate. */
   async #caughtUp(first: Answer, { call, index, within }: { call: RollCall; index: bigint; within: Limits }): Promise<TimedAnswer> {
     const { runtime } = this.#client;
     const startedAt = runtime.monotonic();

@@ -70,7 +70,7 @@ export interface ClusterStatus extends Listing {
   readonly members: readonly MemberInfo[];
   /** Machines of `conclave serve`, sorted by address. Empty for other clusters. */
   readonly machines?: readonly MachineInfo[];
-  /** Certificates of this client and of the authorities that it has used, the first to end first. */
+  /** Certificates of this client and of the CAs that it has used, the first to end first. */
   readonly certificates: readonly CertificateInfo[];
   /** True if a member answers at an endpoint, but not at its own URLs, as behind Docker or a proxy. A silent member may then be well. */
   readonly isBehindProxy: boolean;

@@ -1,6 +1,6 @@
 import { ConclaveError, isConclaveError, type Outcome } from '@conclave/sdk';
 
-/** Error codes that this package adds to those of the SDK. */
+/** Error codes that this package adds to those of the SDK. Later releases may add codes. */
 export type RecipeErrorCode =
   | 'lock-lost'
   | 'leadership-lost'

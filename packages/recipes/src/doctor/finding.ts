@@ -1,7 +1,10 @@
 import type { ProcessInfo } from '../core/identity.ts';
 import type { Listing, Problem } from '../core/operations/listing.ts';
 
-/** Part of the store that the doctor examines. `barriers` includes latches, and `counters` includes ids and rate limits. */
+/**
+ * Part of the store that the doctor examines. `barriers` includes latches, and `counters` includes ids and rate limits.
+ * Later releases may add areas.
+ */
 export type Area =
   | 'cluster'
   | 'locks'
@@ -16,7 +19,7 @@ export type Area =
   | 'barriers'
   | 'counters';
 
-/** Fault with its evidence and cure. */
+/** Fault with its evidence and fix. */
 export interface Finding {
   /** Stable, such as `member-down`. */
   readonly code: string;
@@ -28,7 +31,7 @@ export interface Finding {
   readonly title: string;
   readonly evidence: readonly string[];
   readonly cure: string;
-  /** Command that cures it or shows more, quoted for a shell. It has no options for the connection. */
+  /** Command that fixes it or shows more, quoted for a shell. It has no options for the connection. */
   readonly command: string | null;
   /** Number of faults that it stands for. After the first 5 with one code, the rest form one group. */
   readonly count: number;
@@ -181,7 +184,7 @@ export function commandLine(verb: string, names: readonly string[], options: rea
   return words.some((word) => /[\0\ufffd]/.test(word)) ? null : ['conclave', verb, ...words.map(quoted)].join(' ');
 }
 
-/** Returns the command that forgets an entry, for the text of a cure. */
+/** Returns the command that forgets an entry, for the text of a fix. */
 export function forgetLine(kind: string, name: string): string {
   return commandLine(`forget ${kind}`, [name]) ?? `conclave forget ${kind}, with its name`;
 }

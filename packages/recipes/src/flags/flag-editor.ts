@@ -284,7 +284,7 @@ export class FlagEditor {
     const includes = (key: string): boolean => {
       const [kind, name = ''] = (key.startsWith(layout.home) && layout.parse(key)) || [];
       if (kind === undefined || writes.has(key)) return false;
-      // No import ends a kill, so only a revival needs to be adopted.
+      // An import never removes a kill switch, so only the manual removal of one needs to be adopted.
       return kind === 'kill' ? !now.keys.has(key) && content.flag.has(name) : prune || content[kind].has(name);
     };
     if (!isFixed) await adopt(client, { scope: layout.scope, now, includes, isOptional: !protectManual }, options);

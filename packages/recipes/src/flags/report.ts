@@ -22,7 +22,10 @@ import { FlagLayout, reportsRoot } from './layout.ts';
 export interface FlagMismatch {
   readonly project: string;
   readonly name: string;
-  /** `undeclared` is only a hint, because older releases, browsers and programs without `report` may still read the flag. */
+  /**
+   * `undeclared` is only a hint, because older releases, browsers and programs without `report` may still read the flag.
+   * Later releases may add kinds.
+   */
   readonly kind: 'missing' | 'other-type' | 'undeclared';
   /** Applications that get their default value for this reason, sorted. Empty for `undeclared`. */
   readonly applications: readonly string[];

@@ -45,7 +45,7 @@ interface Step {
   readonly percent: number;
   /** Differs from that of any other change, so that a read tells whether the step was made. */
   readonly reason: string;
-  /** Set for the return after a failed check, which goes on although the run is told to stop. */
+  /** Set for the rollback after a failed check, which goes on although the run is told to stop. */
   readonly isReturn: boolean;
   write(options: Authorship & RequestOptions & FlagEditOptions): Promise<bigint>;
 }

@@ -28,12 +28,12 @@ const failedWaitFactor = 1.25;
 const backoffRuns = 100;
 /** Time before a scheduled time from which the place is not taken from another process, because the event might come too late. */
 const settledMs = 100;
-/** Answer times that must fit between two runs for a process to take a job, and to keep it. They differ so that jobs do not wander. */
+/** Round trips that must fit between two runs for a process to take a job, and to keep it. The difference prevents flapping. */
 const answersToTake = 8;
 const answersToKeep = 6;
 /** Part of the gap between two scheduled times that requests may take, however long the body runs. */
 const requestsPart = 0.1;
-/** Rank of a job in a process that is too far from the store for it. Every process that is near enough has fewer places. */
+/** Rank of a process whose latency to the store is too high for the job. Any nearer process ranks lower, and so takes the job. */
 const farRank = 1_000_000;
 
 /** Jobs in which each client has the first place, or is claiming it. */
@@ -102,7 +102,7 @@ export class Precedence {
     return (this.#job.client.context?.answerMs ?? 0) >= busyMs;
   }
 
-  /** Number of first places that this client had got before that of this job, and still has; or `farRank`. */
+  /** Number of jobs for which this client became the preferred runner before this job, and still is; or `farRank`. */
   get rank(): number {
     if (!this.#hasTimeFor(answersToKeep)) return farRank;
     return this.#places.has(this) ? [...this.#places].indexOf(this) : this.#places.size;
@@ -198,7 +198,7 @@ export class Precedence {
   #handOver(next = Number.POSITIVE_INFINITY): void {
     const { runtime } = this.#job.client;
     if (this.#hasFailedHere) {
-      // Processes of version 0.3.0 do not take a failure for a vacancy.
+      // Leaves explicitly, because processes of version 0.3.0 do not take over a job just because its run has failed.
       void this.leave();
       this.#own = 0n;
       this.#mayReclaim = false;

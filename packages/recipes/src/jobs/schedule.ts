@@ -30,7 +30,7 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: any
  * @param pattern - minute, hour, day of month, month, day of week; with six fields, the first one is seconds, and a seventh is the
  * year. Or one time, as a `Date` or as text such as `2030-01-31T03:00:00`
  * @throws ConclaveError `invalid-argument` for an invalid pattern or time zone, `permission-denied`, and other errors that a retry
- * cannot cure. Starts also if the store is down or full
+ * cannot fix. Starts also if the store is down or full
  * @example
  * ```ts
  * const options = { timezone: 'Europe/Berlin', missed: 'last', retries: 3, timeLimitMs: 600_000 } as const;

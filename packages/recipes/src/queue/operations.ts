@@ -378,7 +378,7 @@ export class WorkQueueOperations {
       const subject = `the queue "${name}"`;
       const recordedAt = await compareAndSwap(etcdStore(client), { subject, targets: [note], plan, record }, within).catch(
         (error: unknown) => {
-          // Deleting is the cure for a full store.
+          // Deleting is the fix for a full store.
           if (change !== deleting || !isConclaveError(error, 'no-space')) throw error;
           warnOfRefusal(record, subject, error);
           return undefined;

@@ -30,6 +30,8 @@ export interface OverrideNote {
  * - `ejected`: calls to it have failed
  * - `canary`: the other side of the canary gets all calls
  * - `other-zone`: the caller's zone has a working instance. Calls with a key may still reach it
+ *
+ * Later releases may add causes.
  */
 export type NoCallsCause = 'state' | 'weight' | 'health' | 'operator' | 'not-selected' | 'unfit' | 'ejected' | 'canary' | 'other-zone';
 
@@ -113,6 +115,7 @@ export function describeHealth(health: Health | null): string {
 
 /** Problem of a `Discovery` or a `Registration`. */
 export interface ServiceIssue {
+  /** Later releases may add codes. */
   readonly code: 'invalid-value' | 'selection-failed' | 'not-registered' | 'unhealthy' | 'unreachable-address';
   readonly message: string;
 }

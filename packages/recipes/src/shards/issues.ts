@@ -7,6 +7,8 @@ export interface ShardIssue {
    * - `body-failed`: the body threw or returned early, and has not run for 30 s since.
    * - `body-stuck`: the body has not ended 30 s after its signal aborted.
    * - `write-refused`: the store refuses a write, for example for lack of permission or space.
+   *
+   * Later releases may add codes.
    */
   readonly code: 'items-differ' | 'body-failed' | 'body-stuck' | 'write-refused';
   /** Null for an issue of the whole group. */

@@ -96,7 +96,7 @@ export class Deleter {
 }
 
 function outcomeOf(response: { readonly succeeded: boolean } | undefined, isCopied: boolean): Deletion['outcome'] {
-  // Either copy may have deleted the keys that the other one misses.
+  // If the request was sent twice, the keys may be missing because the other request has deleted them.
   if (response === undefined || (isCopied && !response.succeeded)) return 'unknown';
   return response.succeeded ? 'deleted' : 'missing';
 }

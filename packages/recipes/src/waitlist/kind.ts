@@ -8,7 +8,7 @@ export interface QueueKind {
   readonly timeout: 'lock-timeout' | 'campaign-timeout';
   /** Whether places are mostly held for a moment. Their leases are then reused, and the watch of their keys starts late. */
   readonly isBrief: boolean;
-  /** Whether a quick turn is worth the renewals of a spare lease. */
+  /** Whether the client keeps a spare lease, which speeds up the next acquisition at the cost of renewals. */
   readonly keepsSpare: boolean;
   /** Whether a holder that waits for its own name waits for ever. */
   readonly excludesItself: boolean;

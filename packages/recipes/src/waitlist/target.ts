@@ -16,7 +16,7 @@ export interface Target {
   readonly onlyIf?: Comparison | undefined;
   /** Whether a body runs once the place has its turn. */
   readonly hasBody?: boolean | undefined;
-  /** Called when the store has taken the place. Returns a function to call if the place leaves a lease that goes on. */
+  /** Called once the caller's key is in the queue. Returns a cleanup, which runs if the key is removed while its lease lives on. */
   readonly onEntered?: ((lease: Lease, token: bigint) => (() => void) | undefined) | undefined;
 }
 

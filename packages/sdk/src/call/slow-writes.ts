@@ -14,11 +14,11 @@ const quickMsMin = 100;
 const usualRiseMax = 1.02;
 /** Least wait after which a write counts as dropped. */
 const droppedMs = 1_000;
-/** Bounds of the head start that a member gets over a witness. It grows with the wait, so that a long outage causes few probes. */
+/** Delay between probing the slow member and probing another one. It grows with the wait, so that a long outage causes few probes. */
 const headStartMs = { least: 50, most: 500, partOfWait: 1 / 8 };
 /** Pause after a member has answered a probe, which many slow writes would otherwise repeat at once. */
 const probePauseMs = 250;
-/** Copies that a client may send when the store turns slow, and the part of a copy that each slow write earns. */
+/** Token bucket for hedged writes: `reserve` are available at first, and each slow write adds `earned`. */
 const budget = { reserve: 2, earned: 1 / 32 };
 
 /** The engine, as slow writes use it. */

@@ -293,7 +293,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
     this.#endpoint?.doubt();
     this.#hedges?.doubt();
     if (!this.#isCopyableWrite) this.onSlow();
-    // A copy that is a call of its own asks for itself.
+    // A hedge from `sendCopy` is a separate call, which requests any further hedge itself.
     else if (!this.#isCopied || this.#procedure.sendCopy === undefined) this.#host.slowWrites.ask(this);
   }
 

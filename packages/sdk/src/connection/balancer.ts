@@ -20,7 +20,7 @@ const homeStreamsMax = 16;
 
 /** Most writes in a row that go to one endpoint. */
 const runMax = 512;
-/** A run is at most this share of the writes in its burst so far, so that each endpoint stays close to its share. */
+/** Limits consecutive writes to one endpoint to this fraction of the burst so far, which keeps the load balanced. */
 const runShare = 1 / 16;
 /** Pause between two writes that ends a burst. */
 const burstPauseMs = 100;
@@ -50,8 +50,8 @@ export interface EndpointStatus {
   /** Why the endpoint is not connected, or not used, for people. Absent while it is used, and before the first failure. */
   readonly failure?: string;
   /**
-   * Set if `failure` says that the server cannot be trusted, which no retry cures. `wrong-pin`: its certificate is not from the
-   * authority in `tls.pin`. `no-pin`, `wrong-ca`: it is a member of `conclave serve`, and the client has no pin, or another `tls.ca`.
+   * Set if `failure` says that the server cannot be trusted, which no retry fixes. `wrong-pin`: its certificate is not from the
+   * CA in `tls.pin`. `no-pin`, `wrong-ca`: it is a member of `conclave serve`, and the client has no pin, or another `tls.ca`.
    */
   readonly distrust?: 'no-pin' | 'wrong-ca' | 'wrong-pin';
 }
@@ -89,10 +89,10 @@ export class Balancer {
   #isWeighted = false;
   /** The ready endpoints with the suspect ones, each once. */
   #usable: readonly Endpoint[] = [];
-  /** Pauses that share the probe in flight. A client may have thousands of sessions. */
+  /** Callers of `untilQuick` that wait for the probe in flight. They share it, because a client may have thousands of sessions. */
   readonly #probeWaiters: ((tookMs: number | undefined) => void)[] = [];
   #turn = 0;
-  /** Writes without a pause. They have a turn of their own, which reads do not shift. */
+  /** Current burst of writes. It has its own round-robin position, which reads do not advance. */
   readonly #burst = { writes: 0, lastAt: 0, turn: 0, runEnd: 0 };
   /** Endpoint of the streams. */
   #home: Endpoint | undefined;

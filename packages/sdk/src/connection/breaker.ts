@@ -48,7 +48,7 @@ export class Breaker {
     return this.#timer !== undefined;
   }
 
-  /** A late answer closes the breaker, but leaves the doubt. */
+  /** Records an answer, which closes the breaker. After a late one, `isInDoubt` stays set. */
   succeed(isLate: boolean): void {
     this.#failures.success();
     if (!this.isInDoubt) return;

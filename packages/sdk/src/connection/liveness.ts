@@ -7,7 +7,7 @@ const awaitingTickMs = 500;
 const awaitingSilenceMs = 500;
 /** Silence since an unanswered call after which the next call causes a ping. */
 const unansweredSilenceMs = 500;
-/** Longest timeout of the client that distance alone explains. */
+/** Longest adaptive timeout that network latency can explain. A longer one means that the store is overloaded. */
 const farTimeoutMsMax = 6_000;
 /** Lateness of a tick which shows that the process was frozen, or the machine asleep. */
 const pauseMsMin = 5_000;

@@ -107,7 +107,7 @@ export class Recovery {
     this.#enter('spreading');
     this.#planSpares();
     this.#endAfter(this.#runtime.random() * this.#spreadMs);
-    // The renewal may have waited for an election, and not for a crowd.
+    // An election, rather than overload, may have delayed the renewal. A quick answer to a probe then ends the recovery early.
     this.#timers.push(this.#host.untilQuick(crowdProbeMs, () => this.end()));
   }
 

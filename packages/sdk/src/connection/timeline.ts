@@ -19,7 +19,7 @@ export interface Seen {
 export interface StoreChange {
   /** True if it is behind a revision that the client has seen. False if only its cluster id is new. */
   readonly wentBack: boolean;
-  /** Ends watches. Has the code `compacted`, because the cure is the same: read again. */
+  /** Ends watches. Has the code `compacted`, because the fix is the same: read again. */
   readonly error: ConclaveError<'compacted'>;
 }
 

@@ -12,7 +12,7 @@ import type { ValueIssue } from '../space/standard-schema.ts';
  */
 export type Outcome = 'not-applied' | 'unknown' | 'applied';
 
-/** Error codes of the SDK itself. */
+/** Error codes of the SDK itself. Later releases may add codes. */
 export type ClientErrorCode =
   /** No endpoint was reachable, or the connection was lost during the call. In the first case, `details.endpoints` has their states. */
   | 'unavailable'
@@ -71,7 +71,7 @@ export type ClientErrorCode =
   /** The server returned an error that the SDK does not know. See `message` and `grpcCode`. */
   | 'unknown';
 
-/** All error codes of this package. Packages built on it add more. */
+/** All error codes of this package. Packages built on it add more. Later releases may add codes too. */
 export type ErrorCode = ClientErrorCode | WireErrorKey;
 
 // Allows other codes without losing completion for the known ones.

@@ -19,7 +19,7 @@ interface Call {
 const namedMax = 6;
 const keyCharactersMax = 200;
 
-/** Adds the keys of a refused call, and the permissions that they need, to `permission-denied`, and the cure to `user-empty`. */
+/** Adds the keys of a refused call, and the permissions that they need, to `permission-denied`, and the fix to `user-empty`. */
 export function withPermissionsOfCall(error: ConclaveError, { path, request, caller }: Call): ConclaveError {
   const { range, put, deleteRange, txn } = KV.methods;
   if (error.code === 'user-empty' && [range, put, deleteRange, txn].some((method) => method.path === path))

@@ -164,7 +164,7 @@ export class LeaseRegistry implements LeaseHolder {
       // The session does not ask for its next lease before the recovery is over.
       if (renewed === undefined || this.#engine.balancer.recovery.isUnderWay) return;
       firstAt ??= renewed.provenAt.monotonic;
-      // Limits the time for which the places of the lease keep others waiting, if the session gets no further.
+      // Stops renewing after half a TTL, so that the lock keys of a stuck session do not block others for ever.
       if (renewed.provenAt.monotonic - firstAt > (renewed.ttlSeconds * 1_000) / 2) stop();
     });
     return stop;

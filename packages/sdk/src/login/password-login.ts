@@ -16,9 +16,11 @@ import { anonymous } from './token.ts';
 const overdueMs = 500;
 /** Time within which another member must answer a probe, so that the login moves there. */
 const witnessMs = 500;
-/** Time for which a sign that the member works stays valid, and between the probes of a pause. */
+/** Lifetime of a successful probe. */
 const servedMs = waitMsMax / 2;
-/** Longest pause after failures at working members. The hashes of a fleet can keep etcd busy for that long. */
+/** Probe interval during backoff. */
+const backoffProbeMs = waitMsMax / 2;
+/** Longest backoff after failures at healthy members. Checking the bcrypt passwords of a fleet can overload etcd for that long. */
 const restMsMax = 120_000;
 /** Time after which a login counts as lost, even at a working member. */
 const lostMs = 300_000;
@@ -121,7 +123,7 @@ export class PasswordLogin implements PendingLogin {
     const isOverloaded = this.#hasFailed || fromCallEnd(end, false).code.startsWith('request-timeout');
     const pauseMs = isOverloaded ? this.#rests.next() : 0;
     this.#hasFailed = true;
-    this.#timer = balancer.untilQuick(servedMs, () => this.#call.hurry());
+    this.#timer = balancer.untilQuick(backoffProbeMs, () => this.#call.hurry());
     this.#restsUntil = now + pauseMs;
     this.#servedUntil = this.#restsUntil + servedMs;
     return pauseMs;

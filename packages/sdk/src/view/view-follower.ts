@@ -40,7 +40,7 @@ const proofsMax = 16;
 const farPart = 0.25;
 /** Longest time for a proof that distance explains. A slower store is overloaded, and gets no further requests. */
 const farMsMax = 1_500;
-/** Part of its spare time after which a far view probes again. The rest allows for jitter. */
+/** Fraction of a proof's remaining validity after which a view with high latency probes again. The rest allows for jitter. */
 const sparePart = 0.8;
 
 /**
@@ -358,7 +358,7 @@ export class ViewFollower {
     this.#proofs = [...this.#proofs, proof].filter(({ askedAt }) => askedAt >= oldest).slice(-proofsMax);
   }
 
-  /** Takes the proofs that the view has reached. Nothing else makes it synced. */
+  /** Applies the quorum reads whose revision the view has reached. Only these make it `synced`. */
   #useProofs(): void {
     if (this.#stream === undefined) return;
     if (this.#proofs.length > 0) {

@@ -40,7 +40,7 @@ export class QuietProgress {
 
   onCreated(watcher: Watcher, revision: number): void {
     if (this.#requests > this.#answers) this.#created.set(watcher, { revision, requests: this.#requests });
-    // The owner of a watch that ends with its cluster handles `compacted` anyway. That spares a fleet's recipes the requests.
+    // Watches with `endsWithCluster`, as in the recipes, recover from `compacted` themselves, and need no progress requests.
     if (this.#timer === undefined && !watcher.endsWithCluster) this.#schedule();
   }
 

@@ -16,7 +16,7 @@ const readMsMax = waitMsMax / 2;
 const witnesses = 3;
 /** Least pause before each of them. A member that is silent for less than all pauses, as in a garbage collection, keeps its streams. */
 const witnessPauseMs = 200;
-/** Time for which a read serves all views that are in a hurry. */
+/** Window in which urgent probes of several views share one read. */
 const sharedMs = 50;
 /** Bounds of the random time for which probes go on with a rejected token. One new role makes etcd reject the JWTs of a whole fleet. */
 const loginMsMin = 60_000;

@@ -48,7 +48,7 @@ export interface ServedMember {
   readonly budget: MemoryBudget;
   readonly passwords: Passwords;
   readonly leaderGuard: LeaderGuard;
-  /** Streams that a member ends when its disk hangs, or when it stands aside if they survive that. */
+  /** Streams to move to other members: all if the disk hangs, and those that their client reopens if it is only slow. */
   readonly movableStreams: Set<{ readonly survivesRefusal: boolean; fail(error: Error): void }>;
   /** Functions that end the calls which wait for a lock or an election. A stopping member calls them instead of waiting. */
   readonly waitingCalls: Set<(error: Error) => void>;

@@ -38,7 +38,7 @@ const repeatMs = 2_000;
 const refusalsMax = 3;
 /** Time within which equal requests were sent together, and are no retries. */
 const togetherMs = 5;
-/** Time of standing aside that a single pause of the disk does not reach. */
+/** Time for which a slow member stands aside before it asks clients to reconnect. A single disk stall ends sooner. */
 const lastingMs = 6_000;
 /** Time for which a client keeps a connection that it has opened to a member that already stood aside. */
 const keptMs = { slow: 10_000, hung: 2_000 };

@@ -24,7 +24,7 @@ export function foundCluster(config: FoundingConfig): Founding {
 }
 
 /**
- * Returns the contents of the member's log. Writes the founding entries first if this member is a founder and its log has none,
+ * Returns the contents of the member's log. Writes the bootstrap entries first if this member is a founder and its log has none,
  * or only some of them because the first start crashed.
  */
 export async function recoverOrFound(
@@ -57,7 +57,7 @@ function founderEntries(members: readonly ClusterMember[]): Pick<Founding, 'entr
 }
 
 /**
- * Returns whether the log has all founding entries. The record behind them commits them: a torn write may leave entries without
+ * Returns whether the log has all bootstrap entries. The record behind them commits them: a torn write may leave entries without
  * it, and then no message was sent and no vote given.
  */
 function isFounded(hardState: HardState | undefined): boolean {

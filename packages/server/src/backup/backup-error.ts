@@ -6,6 +6,8 @@ import { recogniseCopies } from '@conclave/wire';
  * - `backup-corrupt`: the file is damaged or incomplete.
  * - `backup-unchecked`: the file has no checksum, and `skipHashCheck` is not set.
  * - `data-dir-not-empty`: the folder to restore into has files.
+ *
+ * Later releases may add codes.
  */
 export type BackupErrorCode = 'backup-unreadable' | 'backup-foreign' | 'backup-corrupt' | 'backup-unchecked' | 'data-dir-not-empty';
 

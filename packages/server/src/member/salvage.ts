@@ -269,7 +269,7 @@ class CommitSalvage {
   #auth(): AuthState {
     if (!this.#areUsersLost) return readAuthState(this.#backend);
     const user = User.create({ name: Buffer.from(root), roles: [root], options: { noPassword: true } });
-    // The clock is above the lost revision, so that all earlier tokens are void.
+    // Uses the time as the auth revision: it exceeds the lost one, which invalidates all earlier auth tokens.
     return { isEnabled: true, revision: Math.floor(this.#runtime.wall()), users: [user], roles: [] };
   }
 

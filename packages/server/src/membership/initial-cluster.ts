@@ -5,7 +5,7 @@ import { checkUrl } from './member-url.ts';
 /** Peer URLs by member name, as in `--initial-cluster`. */
 export type InitialCluster = Readonly<Record<string, readonly string[]>>;
 
-/** A member's configuration of the cluster that it founds or joins. */
+/** A member's configuration of the cluster that it bootstraps or joins. */
 export interface InitialConfig {
   readonly name: string;
   readonly peerUrls: readonly string[];
@@ -70,7 +70,7 @@ export function joinCluster(
 }
 
 /**
- * Refuses to found a cluster again in which this member has already taken part: it has lost its data, with its votes and entries,
+ * Refuses to bootstrap a cluster again in which this member has already taken part: it has lost its data, with its votes and entries,
  * and must not return under its old id.
  *
  * @throws InitialClusterError

@@ -8,7 +8,7 @@ import { OldestWait, RecentPeak } from './waits.ts';
 const timeouts = {
   /** Wait from which a member compares itself with the others. Below it, a disk is well. */
   doubt: 0.3,
-  /** Waits for the log and for the database from which a member stands aside, if the others do not wait at all. */
+  /** Latencies of the log and the database above which a member stands aside, if the other members have none. */
   log: 0.7,
   database: 2,
   /** Wait for one flush, or for the database, from which a member that stands aside serves nobody. */
@@ -112,7 +112,7 @@ export class DiskWatch<R> {
     if (this.#asideSince === undefined) {
       if (isInDoubt && this.#farAhead().length >= needed) this.#asideSince = this.#now;
     } else if (this.betterMembers.length < needed) {
-      // A long failure of this disk must not make the others patient with theirs.
+      // Forgets the peak latency of a long failure. The others compare their disks with it, and would tolerate too much.
       if (this.#now - this.#asideSince > 2 * this.#ms('recent')) this.#peaks.spike.clear();
       this.#asideSince = undefined;
     }
@@ -156,7 +156,7 @@ export class DiskWatch<R> {
     this.#peaks.database.sample(this.#now, this.#database.ms);
   }
 
-  /** Returns the voters beside which this member's present wait is too long. */
+  /** Returns the voters whose disks are much faster than this member's is now. */
   #farAhead(): MemberId[] {
     const isCopying = this.#appends.isRestoring || this.#messaging.receiver?.isReceiving === true || this.#context.isCopying?.() === true;
     const excusedMs = isCopying ? this.#ms('recent') : 0;

@@ -31,7 +31,7 @@ export class QuickElection {
     const now = runtime.monotonic();
     if (this.#term !== raft.term || now > this.#endsAt + pause * electionTimeoutMs) this.#endsAt = now + duration * electionTimeoutMs;
     this.#term = raft.term;
-    // A leader that is still heard by now is behind a firewall.
+    // If the leader still sends messages by now, it is alive, and a firewall has refused the connection.
     if (now >= this.#endsAt) return;
     raft.forgetLeader();
     const voters = raft.confState.voters.filter((voter) => voter !== member);

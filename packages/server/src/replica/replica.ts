@@ -517,7 +517,7 @@ export class Replica<R> {
     if (!this.#appends.isRestoring) this.#reads.applied(this.appliedIndex);
   }
 
-  /** Campaigns at once as the only voter. The founding members are entries of the log, so they are known only once it is applied. */
+  /** Campaigns at once as the only voter. The initial members are entries of the log, so they are known only once it is applied. */
   #campaignAlone(): void {
     const { voters } = this.#raft.confState;
     if (voters.length === 1 && voters[0] === this.id && this.#raft.role === 'follower') this.#raft.campaign();

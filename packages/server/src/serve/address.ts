@@ -129,7 +129,7 @@ export function isLoopback(host: string): boolean {
   return host === 'localhost' || host === '::1' || (isIP(host) === 4 && host.startsWith('127.'));
 }
 
-/** Time for which a silent name may delay the start, once the own entry is known. */
+/** DNS timeout for the other peers, once this machine has found itself. */
 const lookupMs = 1_000;
 
 /** The names and addresses of the network, as this machine sees them. */

@@ -65,7 +65,7 @@ export class FullFolderError extends Error {}
 /** A failure of the data's disk, for which the backup folder is not to blame. */
 class DataDiskError extends Error {}
 
-/** The folder of `--backup-dir`. Every call rejects with cause and cure. */
+/** The folder of `--backup-dir`. Every call rejects with cause and fix. */
 export interface BackupFolder {
   readonly path: string;
   /** Creates the folder for its owner alone if it is missing, and tries to write in it. */

@@ -345,7 +345,7 @@ export class Backups {
     runtime.log.info({ file: backup.path, revision: backup.revision }, 'made a backup');
   }
 
-  /** Thins out the backups, and removes the files `.pending` that no member needs any more. */
+  /** Prunes the backups, and removes the files `.pending` that no member needs any more. */
   async #tidy(): Promise<void> {
     if (!this.#isUntidy) return;
     const { backups, pending } = await this.#held(this.#list());

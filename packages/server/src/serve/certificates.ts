@@ -23,7 +23,7 @@ export interface MemberCertificateOptions {
 const dayMs = 24 * 3_600_000;
 
 /**
- * Returns a function that yields a member's certificate, its key, and the authorities to trust. It yields the same object for a day
+ * Returns a function that yields a member's certificate, its key, and the CAs to trust. It yields the same object for a day
  * of the wall clock, unless the secrets change. No timer renews them, so a machine that slept or whose clock was set needs no care.
  */
 export function memberCertificates(options: MemberCertificateOptions): () => IssuedCertificates {
@@ -37,7 +37,7 @@ export function memberCertificates(options: MemberCertificateOptions): () => Iss
   };
 }
 
-/** The newest authority signs the leaf, and the older one signs the newest. So the chain leads to either of them. */
+/** The newest CA signs the leaf, and the older one signs the newest. So the chain leads to either of them. */
 function issue({ side, hosts }: MemberCertificateOptions, secrets: readonly AuthorityKeys[], now: number): IssuedCertificates {
   const chain: Authority[] = [];
   for (const secret of secrets) chain.unshift(authorityOf(secret, side, chain[0]));
@@ -71,7 +71,7 @@ function namesInKubernetes(host: string): string[] {
 }
 
 /**
- * Returns the authority of a secret, signed by `signer` or by itself. Each call makes another certificate, but all have the same
+ * Returns the CA of a secret, signed by `signer` or by itself. Each call makes another certificate, but all have the same
  * name and key, so any of them verifies the certificates of all members.
  */
 export function authorityOf(secret: AuthorityKeys, side: Side, signer?: Authority): Authority {

@@ -53,7 +53,7 @@ export type Step =
   | { readonly kind: 'become'; readonly member: StoredMember; readonly predecessors: readonly string[] }
   /** Stops the member, and leaves its data and its id behind. `joins` is the cluster to join, if that is not the member's own. */
   | { readonly kind: 'renew'; readonly isDamaged: boolean; readonly joins?: string }
-  /** Stores the token of a founding record, and so withdraws from the one before. */
+  /** Stores the token of a bootstrap record, and so withdraws from the one before. */
   | { readonly kind: 'agree'; readonly founds: string }
   /** Halts the machine. It keeps its data and its id. */
   | { readonly kind: 'yield'; readonly concession?: Concession }
@@ -120,7 +120,7 @@ function decideWhenEmpty(seen: Observation): Decision {
   return become('founding', 'founding the cluster', founder, first.predecessors);
 }
 
-/** Founds in two rounds: all machines first report the same record, so that none acts on a disk that another has seen replaced. */
+/** Bootstraps in two rounds: all machines first report the same record, so that none acts on a disk that another has seen replaced. */
 function decideFounding(seen: Observation): Decision {
   const { address, peers, answers } = seen;
   const reports = reportsIn(answers);
@@ -226,7 +226,7 @@ function starterIn({ answers }: Observation, fellows: readonly OfMember[]): stri
     : `waiting for ${starter[0]} to start`;
 }
 
-/** Halts a copy that runs under the name of its original, and a copy whose own writes healing would set aside. */
+/** Halts a cloned machine if its original answers at the same address, or if healing would discard writes that only the clone has. */
 function asCopy(
   { address, answers, namesake, record, damage, isRemoved, hasDiverged }: Observation,
   member: StoredMember,
@@ -272,7 +272,7 @@ function salvageCureOf({ dataDir = 'DATA_DIR' }: Observation): string {
   return `Without a backup, stop serve and run "${command}", which takes what is intact and lists the losses`;
 }
 
-/** Leaves a founding that another has overtaken. A log with only the founders' entries has acknowledged nothing, so nothing is lost. */
+/** Leaves a bootstrap that another has overtaken. A log with only the founders' entries has acknowledged nothing, so nothing is lost. */
 function leaveFailedFounding(seen: Observation, { founders = {} }: StoredMember, fellows: readonly OfMember[]): Decision | undefined {
   const addresses = Object.keys(founders);
   if (seen.lastIndex !== addresses.length || fellows.some(({ member }) => member.hasLeader)) return undefined;

@@ -154,7 +154,7 @@ export class MemberRecord {
     return marks.find((mark) => lastIndex < mark.index || isOlderThan(mark, this.#opened?.starts ?? []));
   }
 
-  /** Turns a lasting refusal by release 0.3.0, which reports no marks, into a mark that the current start has missed. */
+  /** Release 0.3.0 reports no marks. If such a peer keeps refusing this member, returns a mark that declares this disk outdated. */
   #refusal(reports: readonly Report[]): Mark | undefined {
     const { id, address } = this.#own;
     const start = this.#starts.at(-1);

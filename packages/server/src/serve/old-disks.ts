@@ -18,7 +18,7 @@ export function withStart(starts: readonly Start[], start: Start): readonly Star
   return [...starts.filter(({ incarnation }) => incarnation < start.incarnation), start].slice(-startsMax);
 }
 
-/** Returns whether a member with these starts has lost something that the mark has seen. */
+/** Returns whether a member's start history shows that its disk was rolled back behind `mark`, the progress that a peer has seen. */
 export function isOlderThan(mark: Mark, starts: readonly Start[]): boolean {
   const [first] = starts;
   if (first === undefined) return false;

@@ -70,9 +70,9 @@ export interface EmptyReport {
   readonly knownClusters: readonly string[];
   /** Clusters that a reset has given up. */
   readonly abandons?: readonly string[];
-  /** Reason why it cannot tell whether there are backups. It may then join, but not found. */
+  /** Reason why it cannot tell whether there are backups. It may then join, but not bootstrap. */
   readonly obstacle?: string;
-  /** Token of the cluster that it has agreed to found. */
+  /** Token of the cluster that it has agreed to bootstrap. */
   readonly founds?: string;
   /** Id of the cluster that it wants to join. */
   readonly joins?: string;
@@ -135,14 +135,14 @@ export const anotherSecret = 'has another secret: copy the same secret file to e
 export interface Activity {
   /** `waiting` ends by itself once the others are there. `stopped` needs a person, and serves no client. */
   readonly state: 'starting' | 'waiting' | 'founding' | 'joining' | 'healing' | 'serving' | 'defragmenting' | 'stopped';
-  /** A sentence that names the cause, and the cure if there is one. */
+  /** A sentence that names the cause, and the fix if there is one. */
   readonly message: string;
 }
 
 /** A fault that does not keep the machine from serving. The doctor makes a finding of it. The message is shown without a login. */
 export interface Warning {
   readonly code: string;
-  /** A sentence with the cause, followed by the cure. */
+  /** A sentence with the cause, followed by the fix. */
   readonly message: string;
 }
 
@@ -153,7 +153,7 @@ export interface BackupState {
   readonly intervalMs: number;
   /** Set while no backup is younger than two intervals, although this member has served for long enough to make one. */
   readonly isLate: boolean;
-  /** Cause and cure, if the last attempt or its `--backup-command` failed. */
+  /** Cause and fix, if the last attempt or its `--backup-command` failed. */
   readonly failure?: string;
   /** Hash of the keys to which they are encrypted. Missing without encryption. */
   readonly recipients?: string;

@@ -20,7 +20,7 @@ interface Party extends Claim {
   readonly isReady: boolean;
 }
 
-/** A party, and all machines that have the same store. */
+/** One side of a split brain: a machine, with all machines that have the same store. */
 interface Side extends Party {
   readonly parties: readonly Party[];
 }

@@ -8,7 +8,7 @@ import type { Warning } from './report.ts';
 import type { Secret } from './secret.ts';
 
 const userOfSecret = /^root-([\da-f]{12})$/;
-/** Begins the name of a user without password or role, which records that a secret was replaced without a time in which both counted. */
+/** Name prefix of a marker user, without password or role. It records that a secret was rotated without an overlap period. */
 const markStart = 'replaced-secret-';
 /** Entries of the server itself have no user, and pass every check. */
 export const serverItself: Caller = { user: '', authRevision: 0, deadline: Number.POSITIVE_INFINITY };

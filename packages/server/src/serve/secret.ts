@@ -42,7 +42,7 @@ export class Secret {
   readonly createdAt: number;
   /** The user with the role root that {@link password} logs in. */
   readonly user: string;
-  /** SHA-256 of the public key (SPKI) of the clients' authority, in base64url. */
+  /** SHA-256 of the public key (SPKI) of the clients' CA, in base64url. */
   readonly pin: string;
   readonly #key: Buffer;
 
@@ -63,7 +63,7 @@ export class Secret {
     return generatedPasswordOf(this.#derive('password', 32));
   }
 
-  /** Returns the private P-256 key of the authority for clients or for peers. */
+  /** Returns the private P-256 key of the CA for clients or for peers. */
   authorityKey(side: 'client' | 'peer'): KeyObject {
     // The 128 extra bits make the bias of the remainder negligible.
     const scalar = (BigInt(`0x${this.#derive(`${side} authority`, 48).toString('hex')}`) % (curveOrder - 1n)) + 1n;
@@ -95,7 +95,7 @@ export class Secret {
 export function openSecretFile(log: Logger, path: string): () => readonly Secret[] {
   checkReadable(path);
   let current: readonly Secret[] = [];
-  /** The last secrets that were replaced all at once. Their return is the cure, and no cause for a warning. */
+  /** The last secrets that were rotated without an overlap. Putting them back is the fix, so it causes no warning. */
   let replaced: readonly Secret[] = [];
   const parse = (file: Buffer): readonly Secret[] => {
     const secrets = parseSecrets(file);
@@ -148,7 +148,7 @@ function parseSecrets(file: Buffer): readonly Secret[] {
   return secrets.sort((a, b) => a.createdAt - b.createdAt || (a.id < b.id ? -1 : 1));
 }
 
-/** Returns the certificates of the clients' authorities as PEM, for clients that take a file of authorities and no pin. */
+/** Returns the certificates of the clients' CAs as PEM, for clients that take a file of CAs and no pin. */
 export async function authoritiesOf(secrets: readonly Secret[]): Promise<string> {
   return (await followAuthorities(() => secrets))();
 }

@@ -4,7 +4,7 @@ import { hasCode } from '../bind.ts';
 import type { Disk } from '../storage/disk.ts';
 import { StorageError } from '../storage/storage-error.ts';
 
-/** The disks that found a cluster: the random id of each, by the address of its machine. */
+/** The disks that bootstrap a cluster: the random id of each, by the address of its machine. */
 export type FoundingRecord = Readonly<Record<string, string>>;
 
 /** The memory of `serve` on one machine. Ids are hexadecimal. */
@@ -13,15 +13,15 @@ export interface ServeState {
   readonly generation: number;
   /** Random. The id of a member follows from it, so each generation has a new one. */
   readonly diskId: string;
-  /** Token of the founding record that this disk has agreed to last. It completes no other. */
+  /** Token of the bootstrap record that this disk has agreed to last. It completes no other. */
   readonly founds?: string;
   /** Missing while the machine is empty. */
   readonly member?: StoredMember;
-  /** Cluster in which this machine has had a member, or for which it has left a founding: proof that it existed. Empty if its id was lost. */
+  /** Cluster in which this machine has had a member, or for which it has left a bootstrap: proof that it existed. Empty if its id was lost. */
   readonly formerCluster?: string;
   /** Clusters that a restore has replaced. Their members stop. */
   readonly predecessors: readonly string[];
-  /** Clusters that a reset has given up. They may still run, but no longer keep another from being founded. */
+  /** Clusters that a reset has given up. They may still run, but no longer keep another from being bootstrapped. */
   readonly abandoned?: readonly string[];
   /** Highest revision at which a restore in this data dir has begun. It outlasts that data. */
   readonly restoredRevision?: number;
@@ -64,7 +64,7 @@ export interface History {
   readonly starts?: readonly Start[];
   /** Marks of the other voters. */
   readonly marks?: readonly Mark[];
-  /** Mark of this member that its data does not reach. */
+  /** Progress that a peer has seen this member make, but that its data lacks: proof that the disk was rolled back. */
   readonly missed?: Mark;
   /** Ids of members with old disks that are a majority. This member does not run, because they could overwrite its data. */
   readonly outvotedBy?: readonly string[];

@@ -94,7 +94,7 @@ export class StatusPort {
     const { supervisor } = this;
     const [path = ''] = (request.url ?? '').split('?');
     if (request.method !== 'GET') return { ...plain(405, 'Method Not Allowed\n'), headers: { allow: 'GET' } };
-    // A restart cures nothing that serve is waiting for.
+    // A restart fixes nothing that serve is waiting for.
     if (path === '/livez') return plain(200, 'ok\n');
     if (path === '/report' && request.socket instanceof TLSSocket) return json(200, supervisor?.report() ?? null);
     if (supervisor === undefined) return plain(503, 'starting\n');

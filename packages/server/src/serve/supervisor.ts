@@ -69,7 +69,7 @@ interface Run {
 
 /** Runs `serve` in rounds: asks the other machines, decides, and starts, stops or changes the member accordingly. */
 export class Supervisor {
-  /** Rejects when `serve` cannot go on, for a reason that healing does not cure. */
+  /** Rejects when `serve` cannot go on, for a reason that healing does not fix. */
   readonly failed: Promise<never>;
   readonly #host: Host;
   readonly #retries: RetryLog;
@@ -326,7 +326,7 @@ export class Supervisor {
     const run = this.#run;
     const members = run?.local.members ?? reportsIn(this.#answers).flatMap(({ member }) => member?.members ?? []);
     const asked = new Set([...peers, ...(members.length > 1 ? members.map((member) => member.address) : [])]);
-    // A clone that has kept the address of its original finds that one only there.
+    // A possible clone also queries its own address, where the original machine would answer.
     const mayBeClone = peers.length > 1 && this.#state.member?.hasLog === true && (run === undefined || members.length === 1);
     if (!mayBeClone) asked.delete(address);
     const answers = await this.#questions.askAll(asked, this.#state.member !== undefined && this.#decision.activity.state !== 'serving');
@@ -441,7 +441,7 @@ export class Supervisor {
     if (hasChanged === undefined) return true;
     const isVoter = member.memberTable.get(member.memberId)?.isLearner === false;
     if (isVoter && this.#state.member?.isLearner === true) await this.#saveMember({ isLearner: false });
-    // A stop behind the backups ends when a fellow serves.
+    // A member that has stopped because its data is older than a backup checks again: it may resume once another member serves.
     const isDue = (mayOpen || this.#state.member?.behind !== undefined) && isVoter && isSecured(member, secrets);
     const hasPassed = isDue && (await this.#passesBackups(run, reports));
     if (mayOpen && hasPassed && run === this.#intactRun && run.port === undefined) this.#watch(run, this.#openPort(run));
@@ -572,7 +572,7 @@ export class Supervisor {
     };
   }
 
-  /** Notes a failure that healing cures, and throws any other. */
+  /** Notes a failure that healing fixes, and throws any other. */
   async #onFailure(error: unknown, isDamage: boolean = false): Promise<void> {
     const has = (code: string): boolean => hasCode(error, code) || (isError(error) && hasCode(error.cause, code));
     if (error instanceof MemberRemovedError) this.#isRemoved = true;

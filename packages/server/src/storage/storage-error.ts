@@ -7,6 +7,8 @@ import { recogniseCopies } from '@conclave/wire';
  * - `format-unknown`: the folder has a FORMAT file with unknown content, or other files and no FORMAT.
  * - `wal-missing`: there is no log, and none may be created.
  * - `wal-identity-mismatch`: the log belongs to another member or another cluster.
+ *
+ * Later releases may add codes.
  */
 export type StorageErrorCode =
   | 'data-dir-locked'

@@ -23,7 +23,7 @@ export interface CertificateRequest {
   readonly authority: Authority | undefined;
 }
 
-/** Ways to sign, by the type of the authority's key. RSA has the parameter NULL (RFC 4055, section 5). */
+/** Ways to sign, by the type of the CA's key. RSA has the parameter NULL (RFC 4055, section 5). */
 const signatures: Readonly<Record<string, { readonly hash: string | null; readonly id: Partial<x509.AlgorithmIdentifier> }>> = {
   ec: { hash: 'sha256', id: { algorithm: '1.2.840.10045.4.3.2' } },
   rsa: { hash: 'sha256', id: { algorithm: '1.2.840.113549.1.1.11', parameters: null } },
@@ -95,7 +95,7 @@ function leafExtensions({ hosts, authority }: CertificateRequest): x509.Extensio
   return extensions;
 }
 
-/** Tells two authorities of one name apart, while one replaces the other. */
+/** Tells two CAs of one name apart, while one replaces the other. */
 function issuerExtensions(issuer: x509.TBSCertificate | undefined): x509.Extension[] {
   const issuerId = issuer?.extensions?.find(({ extnID }) => extnID === x509.id_ce_subjectKeyIdentifier)?.extnValue;
   if (issuerId === undefined) return [];

@@ -32,7 +32,7 @@ export class Credentials {
       ciphers: ciphersOf(settings.cipherSuites),
       // A resumed or renegotiated session would skip the checks of the certificate.
       secureOptions: constants.SSL_OP_NO_TICKET | constants.SSL_OP_NO_RENEGOTIATION,
-      // As in etcd, an intermediate authority may be trusted without its root.
+      // As in etcd, an intermediate CA may be trusted without its root.
       allowPartialTrustChain: true,
     };
     this.#warnings = new CertificateWarnings(runtime);
@@ -78,7 +78,7 @@ export class Credentials {
     return { ...this.#protocol, ...this.#pair?.(), ca: this.#trusted() };
   }
 
-  /** Returns the authorities of the other end as PEM. Clients have no issued certificates, so only peers are checked by that authority. */
+  /** Returns the CAs of the other end as PEM. Clients have no issued certificates, so only peers are checked by that CA. */
   #trusted(): string | undefined {
     const { side, issued } = this.policy;
     return this.#authorities?.().pem ?? (side === 'peer' ? issued?.().ca : undefined);
@@ -130,7 +130,7 @@ function revocationOfSent(socket: TLSSocket, revoked: RevocationList): string | 
 }
 
 /**
- * Looks for a revoked certificate in the chain, and among the trusted authorities above it. Checks the signatures again, because Node links a chain by names
+ * Looks for a revoked certificate in the chain, and among the trusted CAs above it. Checks the signatures again, because Node links a chain by names
  * alone, and an extra certificate could hide a revoked one.
  */
 function revocationIn(
@@ -154,7 +154,7 @@ function revocationIn(
 }
 
 /**
- * Whether a trusted authority is revoked, itself or through all the trusted ones that issued it: the file of authorities often has
+ * Whether a trusted CA is revoked, itself or through all the trusted ones that issued it: the file of CAs often has
  * the intermediates too. A root cannot be revoked, and may share its serial with a leaf.
  */
 function isRevoked(authority: X509Certificate, revoked: RevocationList, trusted: readonly X509Certificate[]): boolean {

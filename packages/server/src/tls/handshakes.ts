@@ -120,7 +120,7 @@ export class Handshakes {
   /** Returns the user that the certificate logs in, if any. Rejects if the certificate is refused. */
   async #verify(secured: TLSSocket): Promise<string | undefined> {
     const { checksAddress, namesUser } = this.#credentials.policy;
-    // Only a `tls.Server` sets `authorized`, from this same call, and it cannot trust an intermediate authority. If Node ever
+    // Only a `tls.Server` sets `authorized`, from this same call, and it cannot trust an intermediate CA. If Node ever
     // drops the method, the call throws and the connection is refused.
     const untrusted = (secured as TLSSocket & { readonly ssl: { verifyError(): Error | null } }).ssl.verifyError();
     if (untrusted) throw new Error(refusalOf(untrusted, secured));

@@ -8,7 +8,7 @@ export interface KeyPair {
   readonly key: string;
 }
 
-/** A certificate with its chain, its key, and the authorities to trust, as PEM. They exist in memory only. */
+/** A certificate with its chain, its key, and the CAs to trust, as PEM. They exist in memory only. */
 export interface IssuedCertificates extends KeyPair {
   readonly ca: string;
 }

@@ -89,7 +89,7 @@ export function policyOf(side: TlsPolicy['side'], settings: MemberSettings, urls
 }
 
 /**
- * Returns the policy of a side whose certificates the member issues itself. Peers need a certificate of the same authority, from any
+ * Returns the policy of a side whose certificates the member issues itself. Peers need a certificate of the same CA, from any
  * address. Clients need none, and the flags for clients override each part.
  *
  * @throws TypeError for flags that contradict this, or a certificate that lacks its key

@@ -24,7 +24,7 @@ export class RevocationList {
   /** @param serial in hexadecimal, as Node shows it */
   has(serial: string): boolean {
     if (!serial.startsWith('-')) return this.#serials.has(serial.toLowerCase().replace(/^0+/, ''));
-    // Some old authorities issue negative numbers, which DER stores as the shortest two's complement.
+    // Some old CAs issue negative numbers, which DER stores as the shortest two's complement.
     const value = -BigInt(`0x${serial.slice(1)}`);
     const bytes = Math.floor((~value).toString(2).length / 8) + 1;
     return this.#serials.has(BigInt.asUintN(8 * bytes, value).toString(16));

@@ -34,7 +34,7 @@ export interface TcpPeerNetworkOptions {
    * URLs at which this member listens for others: `http://10.0.0.7:2380`, `http://localhost:2380`. Port 0 binds any free port.
    */
   readonly listen: readonly string[];
-  /** Certificates for `https` URLs. Default: none of its own, and trust in the public authorities. */
+  /** Certificates for `https` URLs. Default: none of its own, and trust in the public CAs. */
   readonly credentials?: Credentials;
   /** The member's election timeout, which the time limits of the connections follow. Default 1000. */
   readonly electionMs?: number;

@@ -162,7 +162,7 @@ export async function planImport(
       // A key may hold an object. The file must agree with all of it, apart from the secrets that it leaves out.
       const others = [...differences, ...leftOut.filter((leaf) => !layer.isSecret(leaf))];
       const differing = new Set([...writes.keys(), ...others.map(({ path }) => layer.keyAt(path))]);
-      // Only a file that is pruned says that a missing setting should be missing.
+      // Manual deletions are adopted only with `prune`. Without it, a file says nothing about the settings that it omits.
       const includes = (key: string): boolean =>
         !differing.has(key) && (stored.has(key) ? inFile.has(key) : prune && key.startsWith(start) && !isAuthorKey(key));
       return adopt(client, { ...journalOf(layer), includes }, request);
@@ -180,7 +180,7 @@ export async function planImport(
 }
 
 function isNarrowed({ value }: Leaf): boolean {
-  // A word keeps its readings only as the whole value of a key.
+  // An unquoted word such as `no` can be read as both string and boolean only if it has its own key, not inside JSON.
   return !(value instanceof Scalar && value.word !== undefined) && scalarsIn(value).some((scalar) => scalar.isNarrowed);
 }
 

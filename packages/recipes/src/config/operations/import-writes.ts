@@ -23,7 +23,7 @@ export function differencesOf(before: unknown, after: unknown): readonly Differe
   });
 }
 
-/** A word such as `no` has a reading that the text `"no"` lacks, so it replaces that text. JSON has no words, and replaces none. */
+/** An unquoted `no` can also be a boolean, so importing it over the string `"no"` is a change. The reverse is not. */
 function isSame(old: unknown, now: unknown): boolean {
   const wordOf = (value: unknown): string | undefined => (value instanceof Scalar ? value.word : undefined);
   return wordOf(now) === undefined ? jsonText(old) === jsonText(now) : wordOf(old) === wordOf(now);

@@ -6,7 +6,7 @@ type Path = readonly string[];
 /** Values that the reported schema accepts for a path, for a form. The schema may have further rules, which `check` applies. */
 export interface SettingField {
   readonly path: string;
-  /** `json` stands for lists, objects and mixed types. */
+  /** `json` stands for lists, objects and mixed types. Later releases may add kinds. */
   readonly kind: 'boolean' | 'choice' | 'integer' | 'number' | 'text' | 'json';
   /** Accepted values in words, such as `a whole number from 1 to 10`; null if there are no short words. */
   readonly accepts: string | null;

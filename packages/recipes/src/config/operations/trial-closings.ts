@@ -1,6 +1,6 @@
 import type { ReportedProcess } from '../reports/report.ts';
 
-/** Factor by which the participants must outlast the time for which a closed one had the value. */
+/** The remaining participants must run with the value this many times as long as one that has closed. */
 const outlastFactor = 1.5;
 /** Factor by which participants may close more often than other processes, without extending the stage. */
 const usualFactor = 1.5;

@@ -185,7 +185,7 @@ export class TrialOperations {
   }
 
   /**
-   * Ends a trial, whoever runs it. Its processes return to the old values.
+   * Ends a trial, whoever runs it. Its processes roll back to the old values.
    *
    * @throws ConclaveError `invalid-argument` if there is no such trial, …
    */

@@ -104,7 +104,7 @@ export class TrialRunner {
   #closings = new TrialClosings(0);
   /** Set once a participant has lasted for a whole soak of this stage. */
   #isSoaked = false;
-  /** Participants at the start of the extra soak at full size. Undefined before it, while replacements leave processes to compare with. */
+  /** Participants after the stage was refilled for an extra soak. Undefined until then, while a control group is kept. */
   #refilled: readonly string[] | undefined;
   /** False for a service that had no registered instance at the start. */
   #hasInstances = false;
@@ -254,7 +254,7 @@ export class TrialRunner {
     if (this.#hasInstances) await this.#repeat(() => this.#checkInstances({ deadlineMs: callMs, signal }));
   }
 
-  /** Finds instances that stay down unknown to their participant, which may run 0.3.0, or register with another client. */
+  /** Finds instances that stay down without their participant reporting it, because it runs 0.3.0 or registered them on another client. */
   async #checkInstances(options: RequestOptions): Promise<void> {
     const { runtime } = this.#client;
     const { signal } = this.#stop;

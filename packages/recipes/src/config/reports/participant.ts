@@ -160,7 +160,7 @@ export class Participant implements TrialLayer<unknown> {
     const { signal } = joined.life;
     const wereUp = new Set<OwnInstance>();
     for (;;) {
-      // An instance that was down before says nothing against the value, which may be its cure.
+      // An instance that was down before says nothing against the value, which may be its fix.
       for (const instance of ownInstances(client)) if (instance.status().state === 'up') wereUp.add(instance);
       // The subscribers get the value first.
       await new Promise<void>((resolve) => client.runtime.endOfTurn(resolve));

@@ -12,6 +12,8 @@ export interface ConfigIssue {
    * - `invalid-value`: the schema refuses a value in the store
    * - `unknown-setting`: a path or a value has no effect, for example because the schema does not have it
    * - `secret-file-ignored`: the new content of a secret file is unreadable or invalid
+   *
+   * Later releases may add codes.
    */
   readonly code?: 'invalid-value' | 'unknown-setting' | 'secret-file-ignored';
   /** Path, origin and reason in one text. */

@@ -1,4 +1,4 @@
-/** Converts settings to the text of a key or a file, so that they keep as many of their readings as that text can hold. */
+/** Serialises settings for a key or a file. Where possible, an ambiguous value such as `1.10` stays readable as each of its types. */
 import { hasLoneSurrogate } from '../../core/arguments.ts';
 import { isPlain } from './setting.ts';
 import { type Choose, spelledBoolean, TypedText } from './typed-text.ts';

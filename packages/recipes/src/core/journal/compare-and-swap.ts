@@ -81,7 +81,7 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
   throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
 }
 
-/** Adds the cure to the refusal of a change that must have its entry. */
+/** Adds the fix to the refusal of a change that must have its entry. */
 function notRecordable({ scope }: Recording, cause: ConclaveError): ConclaveError {
   const { code, grpcCode } = cause;
   if (code === 'no-space') return cause;

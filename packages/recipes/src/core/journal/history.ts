@@ -22,6 +22,7 @@ import { anything, assertValue, type Rules, wholeNumber } from '../options.ts';
 import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
 import { replayHistory } from './replay.ts';
 
+/** Later releases may add kinds. */
 export type ChangeKind =
   | 'setting'
   | 'flag'

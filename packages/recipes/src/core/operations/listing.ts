@@ -22,6 +22,7 @@ import { depthMax, isTooDeep, parseJson } from '../json-text.ts';
 
 /** Key or prefix that a list leaves out. */
 export interface Problem {
+  /** Later releases may add codes. */
   readonly code: 'invalid-value' | 'too-large' | 'permission-denied';
   readonly key: string;
   readonly message: string;

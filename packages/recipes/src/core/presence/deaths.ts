@@ -8,7 +8,7 @@ import { parseRecord } from '../operations/listing.ts';
 export interface LedgerKeys {
   /** Prefix of the marks: a key for each running process, on its lease. */
   readonly marks: string;
-  /** Prefix of the starts. Each ends like its mark, has no lease, and is deleted by a clean stop. */
+  /** Prefix of the start keys. Each has the same suffix as the mark of its process, but no lease, so it remains after a crash. */
   readonly starts: string;
   /** Summary that replaces the starts of dead processes. */
   readonly deaths: string;
@@ -139,7 +139,7 @@ export class DeathSweep {
   }
 }
 
-/** Processes of version 0.3.0 have marks without starts, and can hide deaths. A small fleet can afford to look. */
+/** More starts than marks means a crash. Version 0.3.0 writes only marks, which can hide that, so small mixed fleets are listed too. */
 function mayHaveDeaths(starts: ListResult, marks: ListResult): boolean {
   return starts.count > marks.count || (starts.count < marks.count && marks.count <= batchMax);
 }

@@ -195,7 +195,7 @@ export class Presence {
     // A key that ends with the id of its lease would be listed as a lock.
     const mark = 'key' in marking ? marking.key : `${marks}${lease.id.toString(16)}-${marking.tag}`;
     const former = this.#marks.filter((one) => one !== mark);
-    // The first is the last one that was confirmed. Its start would stay behind as a death.
+    // Always keeps the first mark, which is the last confirmed one. If its start key were never deleted, it would count as a crash.
     this.#marks = [...former.slice(0, 1), ...former.slice(1).slice(-2), mark];
     const moves = 'key' in marking ? [] : [put(mark, '', { lease }), ...former.flatMap((one) => [del(one), del(this.#startOf(one))])];
     // A late copy must not turn a stop into a start. With a mark of its own, it fails once the lease is gone.

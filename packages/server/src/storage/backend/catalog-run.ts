@@ -109,7 +109,7 @@ export class CatalogRun {
       place.rank++, place.at = row.end
     ) {
       decode(data, place.at);
-      // This row has the byte that put the one before it below the key.
+      // Shares the mismatching byte with the previous row, so it also sorts before the key.
       if (row.shared > matched) continue;
       common = row.shared;
       if (common < matched) break;

@@ -123,7 +123,7 @@ export class ShrinkableBackend implements Backend {
   #open(inventory: Inventory | undefined): LmdbBackend {
     const onShortage = (shortage: Error | undefined): void => {
       this.#shortage = shortage;
-      // The commit that has the turn may be waiting for the space that the copy takes.
+      // Aborts a defragmentation, because the current commit may be waiting for the disk space that its copy uses.
       if (shortage !== undefined) this.#interrupt(shortage);
       this.#options.onShortage?.(shortage);
     };
