@@ -344,7 +344,7 @@ export const memberSettings = {
     flag: 'trusted-ca-file',
     type: 'text',
     default: '' as string,
-    help: 'PEM file of authorities. Every TLS client must have a certificate from one of them.',
+    help: 'PEM file of CAs. Every TLS client must have a certificate from one of them.',
   },
   /** Require a certificate of every TLS client, and log it in by the common name. Default false. */
   clientCertAuth: {
@@ -414,7 +414,7 @@ export const memberSettings = {
     flag: 'peer-trusted-ca-file',
     type: 'text',
     default: '' as string,
-    help: 'PEM file of authorities. Both ends of a TLS connection between members must have a certificate from one of them.',
+    help: 'PEM file of CAs. Both ends of a TLS connection between members must have a certificate from one of them.',
   },
   /** Require a certificate of every member that connects. `peerTrustedCaFile` implies it. Default false. */
   peerClientCertAuth: {
