@@ -339,12 +339,12 @@ export const memberSettings = {
     default: '' as string,
     help: 'PEM file with the private key of --cert-file.',
   },
-  /** PEM file of CAs. Every TLS client must have a certificate from one of them. */
+  /** PEM file of authorities. Every TLS client must have a certificate from one of them. */
   trustedCaFile: {
     flag: 'trusted-ca-file',
     type: 'text',
     default: '' as string,
-    help: 'PEM file of CAs. Every TLS client must have a certificate from one of them.',
+    help: 'PEM file of authorities. Every TLS client must have a certificate from one of them.',
   },
   /** Require a certificate of every TLS client, and log it in by the common name. Default false. */
   clientCertAuth: {
@@ -409,12 +409,12 @@ export const memberSettings = {
     default: '' as string,
     help: 'PEM file with the private key of --peer-cert-file.',
   },
-  /** PEM file of CAs. Both ends of a TLS connection between members must have a certificate from one of them. */
+  /** PEM file of authorities. Both ends of a TLS connection between members must have a certificate from one of them. */
   peerTrustedCaFile: {
     flag: 'peer-trusted-ca-file',
     type: 'text',
     default: '' as string,
-    help: 'PEM file of CAs. Both ends of a TLS connection between members must have a certificate from one of them.',
+    help: 'PEM file of authorities. Both ends of a TLS connection between members must have a certificate from one of them.',
   },
   /** Require a certificate of every member that connects. `peerTrustedCaFile` implies it. Default false. */
   peerClientCertAuth: {
