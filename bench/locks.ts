@@ -6,7 +6,7 @@ import { earlierTree } from './keys/subjects.ts';
 import type { LockOrder, LockOutcome, LockWay } from './lock-load.ts';
 import { forkLoad, launchRedis, launchServerOf, perform } from './peers.ts';
 
-type Store = 'ours' | 'released' | 'etcd' | 'redis';
+type Store = 'ours' | 'bare' | 'released' | 'etcd' | 'redis';
 
 interface Subject {
   readonly name: string;
@@ -19,8 +19,8 @@ interface Subject {
 const subjects = [
   { name: 'lock()', way: 'lock', store: 'ours', canWait: true },
   { name: 'lock() of the release', way: 'lock', store: 'released', canWait: true },
-  { name: 'transaction and delete', way: 'calls', store: 'ours', canWait: false },
-  { name: 'two puts', way: 'puts', store: 'ours', canWait: false },
+  { name: 'transaction and delete', way: 'calls', store: 'bare', canWait: false },
+  { name: 'two puts', way: 'puts', store: 'bare', canWait: false },
   { name: 'lock() on etcd', way: 'lock', store: 'etcd', canWait: true },
   { name: 'npm etcd3 on etcd', way: 'etcd3', store: 'etcd', canWait: false },
   { name: 'redlock', way: 'redlock', store: 'redis', canWait: true },
@@ -65,9 +65,11 @@ export async function benchLocks({
   const release = earlierTree(lastRelease);
   await using released = await launchServerOf(release);
   await using redis = await launchRedis();
-  await using ours = await launchServer();
+  await using ours = await launchServerOf(resolve(import.meta.dirname, '..'));
+  // The bare calls have their own server, so that today's has no more history and deferred work than the release's.
+  await using bare = await launchServer();
   await using theirs = await launchEtcd({ version: etcd });
-  const stores = { ours, released, etcd: theirs, redis };
+  const stores = { ours, bare, released, etcd: theirs, redis };
   const loads = await Promise.all(
     subjects.map(async (subject) => ({
       ...subject,
