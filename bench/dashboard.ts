@@ -9,7 +9,7 @@ import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import type { Browser, Page } from 'playwright-core';
 import { launchBrowser, openTab, screens, show, startCommand } from '../test/product/dashboard/browser.ts';
-import { median, quantile } from './figures.ts';
+import { median, medianRatio, quantile } from './figures.ts';
 import { fill } from './fill.ts';
 
 interface Figure {
@@ -63,14 +63,13 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     if (view in whenChecked) console.log(`${view}, ms until all areas are checked: ${median(rounds.map(({ checkedMs }) => checkedMs))}`);
   }
   // The queues come last, so that they do not change the figures of the other screens.
-  const queueMs: number[] = [];
-  for (const size of [100, Math.min(keys, 100_000)]) {
-    await fillQueue(client, `backlog-${size}`, size);
-    const view = `queues?name=backlog-${size}`;
-    queueMs.push(median([await open(view), await open(view), await open(view)].map(({ shownMs }) => shownMs)));
-    note(`a queue of ${size} items, ms until its items and counts are shown`, queueMs.at(-1) ?? 0, 2_000);
-  }
-  note('the long queue, in openings of the short one', (queueMs[1] ?? 0) / (queueMs[0] ?? 1), 1.2);
+  const queues = [100, Math.min(keys, 100_000)].map((size) => ({ size, times: [] as number[] }));
+  for (const { size } of queues) await fillQueue(client, `backlog-${size}`, size);
+  // Alternates, because single openings vary by more than the limit of their ratio.
+  for (let round = 0; round < 9; round++)
+    for (const { size, times } of queues) times.push((await open(`queues?name=backlog-${size}`)).shownMs);
+  for (const { size, times } of queues) note(`a queue of ${size} items, ms until its items and counts are shown`, median(times), 2_000);
+  note('the long queue, in openings of the short one', medianRatio(queues[1]!.times, queues[0]!.times), 1.2);
   await client.delete(prefix('conclave/queue/1/backlog-'));
   await using ui = await serve();
   await underLoad({ browser, client, ui, ms }, note);
