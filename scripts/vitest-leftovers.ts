@@ -6,20 +6,23 @@ import { Engine } from '../packages/sdk/src/connection/engine.ts';
 /** Set by the promise proof, because nobody can correct the tests of a release. */
 const isTolerated = process.env['CONCLAVE_LEFTOVERS'] === 'tolerated';
 
+/** The references are weak, because a long simulation opens tens of thousands of clients. One that was collected cannot act. */
+const opened: { readonly engine: WeakRef<Engine>; readonly log: WeakRef<object> }[] = [];
 /** Holds the error to report for each client, with the stack of its `connect`. */
-const opened = new Map<Engine, Error>();
+const errorOf = new WeakMap<Engine, Error>();
 // Called once for each client that has connected.
 const { warnOfOutages } = Engine.prototype;
 Engine.prototype.warnOfOutages = function (this: Engine): void {
   const test = expect.getState().currentTestName;
   const when = test === undefined ? 'before the first test' : `during or after the test "${test}"`;
-  opened.set(this, new Error(`this file has left a client open: close it. It was opened ${when}`));
+  opened.push({ engine: new WeakRef(this), log: new WeakRef(this.runtime.log) });
+  errorOf.set(this, new Error(`this file has left a client open: close it. It was opened ${when}`));
   warnOfOutages.call(this);
 };
 
 /** Leaves out clients whose virtual time stands still: they cannot act, and a simulated crash abandons them on purpose. */
 async function runningClients(): Promise<Engine[]> {
-  const open = [...opened.keys()].filter(({ isClosed }) => !isClosed);
+  const open = opened.flatMap(({ engine }) => engine.deref() ?? []).filter(({ isClosed }) => !isClosed);
   if (open.length === 0) return [];
   const before = open.map(({ runtime }) => runtime.monotonic());
   await pause(2);
@@ -31,10 +34,10 @@ aroundAll(async (runFile) => {
   await runFile();
   Engine.prototype.warnOfOutages = warnOfOutages;
   // Even a closed client warns of a function that never ends, 30 s later.
-  for (const { runtime } of opened.keys()) Object.assign(runtime.log, { warn() {}, error() {} });
+  for (const { log } of opened) Object.assign(log.deref() ?? {}, { warn() {}, error() {} });
   const left = isTolerated ? [] : await runningClients();
-  const errors = left.map((engine) => opened.get(engine));
-  opened.clear();
+  const errors = left.map((engine) => errorOf.get(engine));
+  opened.length = 0;
   for (const engine of left) engine.close();
   if (errors.length > 0) throw new AggregateError(errors, 'this file has left clients open');
 });
