@@ -162,6 +162,8 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
 
   /** Counts a DATA frame that has just been written. */
   countBulk(bytes: number): void {
+    // nginx turns flow control off with the largest window. It can leave marks unacknowledged, which would stall the response.
+    if (this.#peerStreamWindow === windowMax) return;
     this.#inTransit.add(bytes);
     this.#markIfDue();
   }

@@ -59,7 +59,7 @@ async function linked(link: { readonly bytesPerMs: number; readonly delayMs: num
     for (let at = 0; at < count; at++)
       connection.unary(`/t.S/${way}`, way === 'put' ? large : small, {}, ({ code }) => code === 0 && --left === 0 && done?.());
   };
-  return { runtime, connection, timeOf, transfer };
+  return { runtime, connection, timeOf, transfer, near, far };
 }
 
 test.for(['get', 'put'])('renewals, pings and short messages overtake 100 large calls of %s at 8 Mbit/s', async (way) => {
@@ -88,5 +88,20 @@ test.for(['get', 'put'])('large calls of %s fill the window of a fast link that 
   // The window of HTTP/2 allows 20 MB in seven round trips. The first transfer also measures the link.
   expect(timeOf((done) => transfer(way, 100, done))).toBeLessThanOrEqual(800);
   expect(timeOf((done) => transfer(way, 100, done))).toBeLessThanOrEqual(700);
+  connection.close();
+});
+
+test.for([
+  { peer: 'nginx, with the largest window,', window: '7fffffff', isPaced: false },
+  { peer: 'a peer with a smaller window', window: '01000000', isPaced: true },
+])('$peer has to acknowledge large responses: $isPaced', async ({ window, isPaced }) => {
+  const { runtime, connection, transfer, near, far } = await linked({ bytesPerMs: 1_000, delayMs: 5 });
+  // A SETTINGS frame with INITIAL_WINDOW_SIZE.
+  far.arrive(Buffer.from(`0000060400000000000004${window}`, 'hex'));
+  transfer('get', 4);
+  runtime.settle();
+  far.arrive(near.takeWritten());
+  runtime.settle();
+  expect(far.takeWritten().length < 4 * large.length).toBe(isPaced);
   connection.close();
 });
