@@ -1,5 +1,6 @@
 import { KV, RangeRequest, RangeResponse, StatusCode, TxnRequest, TxnResponse } from '@conclave/protocol';
 import { key, type StmOptions, type StmTransaction } from '@conclave/sdk';
+import { cluster } from '@conclave/testing';
 import { type ScriptedCall, type ScriptedClient, scriptedClient } from '@conclave/testkit';
 import { beforeEach, expect, test } from 'vitest';
 
@@ -72,6 +73,17 @@ test('reuses the values found by a conflicting commit for the next attempt', asy
     ['b', 0, 0],
     ['c', 10, 2],
   ]);
+});
+
+test.each([
+  [50, 2],
+  [10, 25],
+])('commits all of %i concurrent increments over links of %i ms', async (count, ms) => {
+  await using store = await cluster({ size: 3, seed: 1, delayMs: [ms - 1, ms + 1] });
+  const client = await store.client();
+  const raise = () => client.stm(async (tx) => tx.put('sum', `${Number((await tx.get('sum')) ?? 0) + 1}`));
+  await store.run(Promise.all(Array.from({ length: count }, raise)));
+  expect((await store.run(client.get('sum')))?.value).toBe(`${count}`);
 });
 
 test('rejects with conflict after attemptsMax attempts, with growing pauses', async () => {

@@ -31,7 +31,7 @@ export interface StmOptions extends RequestOptions {
 }
 
 const attemptsMaxDefault = 100;
-const retryInitialMs = 2;
+const retryInitialMs = 4;
 const retryMaxMs = 250;
 
 const isolations: readonly Isolation[] = ['serializableSnapshot', 'serializable', 'repeatableReads', 'readCommitted'];
@@ -70,6 +70,9 @@ export async function runStm<T>(
       found = undefined;
     }
     if (attempts >= attemptsMax) throw conflict(attempts);
+    // The first retry starts at once, with the values that the commit found. After a pause they are outdated if the keys are busy.
+    if (attempts === 1) continue;
+    found = undefined;
     await pause(engine, Math.min(backoff.next(), Math.max(0, limit.remainingMs)), limit.signal);
   }
 }
