@@ -50,6 +50,7 @@ const settings: ConnectionSettings = {
   streamWindow,
   connectionWindow,
   burstEndMs: 200,
+  pacesEveryPeer: true,
   headerBytesMax: headerListBytesMax,
 };
 

@@ -63,6 +63,8 @@ export interface ConnectionSettings {
   readonly connectionWindow: number;
   /** Silence after a burst of data from which the used window is returned, in milliseconds. Default: it waits for more data. */
   readonly burstEndMs?: number;
+  /** Limits the data in transit to any peer. Default: only to one that announces {@link Setting.ACKNOWLEDGES_EACH}. */
+  readonly pacesEveryPeer?: boolean;
   /** Limit for an encoded header block. */
   readonly headerBytesMax: number;
 }
@@ -87,6 +89,8 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   dataFrames = 0;
   /** Number of times that the peer has confirmed the arrival of data. */
   confirmations = 0;
+  /** Whether the peer has announced {@link Setting.ACKNOWLEDGES_EACH}. */
+  acknowledgesEach = false;
   readonly output: Output;
   readonly encoder: HpackEncoder = new HpackEncoder();
   /** Bytes that may still be sent on the whole connection. */
@@ -139,7 +143,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     this.output = new Output(socket, () => this.#onWritten());
     this.#settings = settings;
     this.#decoder = decoder;
-    this.#inTransit = new InTransit(runtime);
+    this.#inTransit = new InTransit(runtime, this);
     this.#receiveWindow = settings.connectionWindow;
     this.heardAt = runtime.monotonic();
     this.#idleFramesAt = this.heardAt;
@@ -162,10 +166,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
 
   /** Counts a DATA frame that has just been written. */
   countBulk(bytes: number): void {
-    // nginx turns flow control off with the largest window. It can leave marks unacknowledged, which would stall the response.
-    if (this.#peerStreamWindow === windowMax) return;
-    this.#inTransit.add(bytes);
-    this.#markIfDue();
+    if (this.acknowledgesEach || this.#settings.pacesEveryPeer === true) this.#inTransit.add(bytes);
   }
 
   get peerStreamWindow(): number {
@@ -275,6 +276,12 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     this.wake();
   }
 
+  /** Sends empty settings for the peer to acknowledge. etcd would end the connection for as many pings. */
+  sendMark(): void {
+    const at = this.output.take(frameHeaderLength);
+    writeFrameHeader(this.output.bytes, at, 0, FrameType.SETTINGS, 0, 0);
+  }
+
   /** Tells the peer the highest stream that was accepted, and that no more will be. */
   sendGoaway(lastStream: number, code: number, reason: string): void {
     const text = Buffer.from(reason);
@@ -287,17 +294,13 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
 
   /** Sends the settings and starts to read. */
   protected start(clientPreface: Buffer): void {
-    const { announced, connectionWindow } = this.#settings;
+    const { connectionWindow } = this.#settings;
+    const announced = [...this.#settings.announced, [Setting.ACKNOWLEDGES_EACH, 1] as const];
     const at = this.output.take(clientPreface.length + frameHeaderLength + announced.length * 6);
     const { bytes } = this.output;
     copy(clientPreface, bytes, at);
     let next = writeFrameHeader(bytes, at + clientPreface.length, announced.length * 6, FrameType.SETTINGS, 0, 0);
-    for (const [setting, value] of announced) {
-      bytes[next] = 0;
-      bytes[next + 1] = setting;
-      next = writeUint32(bytes, next + 2, value);
-    }
-    this.#inTransit.mark();
+    for (const [setting, value] of announced) next = writeUint32(bytes, bytes.writeUInt16BE(setting, next), value);
     this.allowMore(0, connectionWindow - defaultWindow);
     this.socket.on('data', (chunk: Buffer) => this.#receive(chunk));
     this.socket.on('error', (error) => this.end(error.message));
@@ -311,6 +314,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     this.#isOver = true;
     this.#floodTimer?.cancel();
     this.#burstTimer?.cancel();
+    this.#inTransit.stopTimer();
     this.output.flush();
     // Keeps reading and drops the data: unread data would turn the close into a reset, and the peer might miss the last
     // frames.
@@ -629,6 +633,9 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
       case Setting.MAX_FRAME_SIZE:
         if (value < frameBytesMax || value >= 2 ** 24) throw protocolError(`MAX_FRAME_SIZE of ${value}`);
         break;
+      case Setting.ACKNOWLEDGES_EACH:
+        this.acknowledgesEach = value === 1;
+        break;
       default:
       // MAX_HEADER_LIST_SIZE is only advisory, and our headers are short. Settings newer than RFC 9113 are ignored.
     }
@@ -730,18 +737,9 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     if (this.#waiting.size > 0 || this.isHeldBack) this.wake();
   }
 
-  /** Sends empty settings, which every peer acknowledges. etcd would end the connection for as many pings. */
-  #markIfDue(): void {
-    if (!this.#inTransit.needsMark) return;
-    this.#inTransit.mark();
-    const at = this.output.take(frameHeaderLength);
-    writeFrameHeader(this.output.bytes, at, 0, FrameType.SETTINGS, 0, 0);
-  }
-
   #onMarkAcknowledged(): void {
     if (!this.#inTransit.acknowledge()) return;
     this.confirmations++;
-    this.#markIfDue();
     this.wake();
     // At the end of the turn, new calls would take the room first.
     this.#sendWaiting();

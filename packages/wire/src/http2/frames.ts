@@ -36,6 +36,8 @@ export const Setting = {
   INITIAL_WINDOW_SIZE: 4,
   MAX_FRAME_SIZE: 5,
   MAX_HEADER_LIST_SIZE: 6,
+  /** Private to Conclave. With 1, the sender acknowledges each SETTINGS frame at once, and by itself. Other peers ignore it. */
+  ACKNOWLEDGES_EACH: 0xf0c1,
 } as const;
 
 export const ErrorCode = {
