@@ -5,6 +5,7 @@ export const versions = {
   '0.2.0': 'ac16f633',
   '0.3.0': '00a60365',
   '0.4.0': 'cea464c3',
+  '0.5.0': '462a7dc6',
 } as const;
 
 export type Version = keyof typeof versions;

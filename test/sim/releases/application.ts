@@ -13,6 +13,8 @@ const burstMs = 10_000;
 /** Time after the load in which calls may still end. It is longer than their default deadline. */
 const lastCallsMs = 6_000;
 const sampleMs = 100;
+/** Time that a load balancer needs to notice a frozen member, as after three failed checks. */
+const noticeMs = 12_000;
 
 type Settings = { readonly number: number };
 const schema: StandardSchemaV1<Settings> = {
@@ -68,9 +70,10 @@ export class Application {
     const { leader, follower, hosts } = deployment;
     if (this.#cell.addresses === 'all members') return undefined;
     if (this.#cell.addresses === 'one follower') return () => (deployment.now < this.#eventAt ? follower : leader);
-    // Its health check finds stopped and frozen members, but not slow disks.
+    // Its health check finds stopped members at once, frozen ones late, and slow disks never.
     return () => {
-      const healthy = hosts.filter(({ server, machine }) => server !== undefined && !machine.isPaused);
+      const hasNoticed = deployment.now >= this.#eventAt + noticeMs;
+      const healthy = hosts.filter(({ server, machine }) => server !== undefined && !(machine.isPaused && hasNoticed));
       return healthy[this.#connections++ % healthy.length] as Host;
     };
   }

@@ -71,6 +71,7 @@ const events = {
     }
   },
   'a client freezes': (on, process) => on.freeze(process, 4_000),
+  'all disks pause for 20 s': (on) => pauseDisks(on, on.hosts, 20_000),
 } satisfies Record<string, Cell['event']>;
 
 const usual = { roundTripMs: 1, addresses: 'all members', processes: 6, load: light, jobs: 1, durationMs: 30_000 } as const;
@@ -80,7 +81,17 @@ const pairs = Object.entries(events).flatMap(([eventName, event], row) =>
   Object.entries(loads).map(([loadName, load], column): Cell => {
     const roundTripMs = [1, 30, 150][(row + column) % 3] as number;
     const addresses = (row + column) % 2 === 0 ? 'all members' : 'load balancer';
-    return { ...usual, name: `${eventName}, ${loadName}, ${roundTripMs} ms, ${addresses}`, roundTripMs, addresses, load, event };
+    // A long pause leaves a backlog, and the run must show whether that ends.
+    const durationMs = event === events['all disks pause for 20 s'] ? 60_000 : usual.durationMs;
+    return {
+      ...usual,
+      name: `${eventName}, ${loadName}, ${roundTripMs} ms, ${addresses}`,
+      roundTripMs,
+      addresses,
+      load,
+      durationMs,
+      event,
+    };
   }),
 );
 

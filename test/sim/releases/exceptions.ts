@@ -1,12 +1,13 @@
 import type { Version } from '../../release/versions.ts';
-import type { Figure } from './figures.ts';
+import type { Figures } from './figures.ts';
 
 /** Figures in which this tree may be worse than a release. */
 export interface Exception {
   readonly than: Version;
   /** Matches the names of the cells. */
   readonly cells: RegExp;
-  readonly figures: readonly Figure[];
+  /** Highest median that is excused, for each figure. */
+  readonly bounds: Partial<Figures>;
   readonly reason: string;
   /** Set for a fault that is yet to be fixed. */
   readonly isOpen?: true;
@@ -16,13 +17,13 @@ export const exceptions: readonly Exception[] = [
   {
     than: '0.4.0',
     cells: /far view/,
-    figures: ['requests a minute at rest'],
+    bounds: { 'requests a minute at rest': 0 },
     reason: 'That release confirmed a far view too seldom to keep it synced. 0.3.0 sent as many requests.',
   },
   {
     than: '0.4.0',
     cells: /a follower freezes, light load/,
-    figures: ['failed calls', 'until all is well, ms'],
+    bounds: { 'failed calls': 0, 'until all is well, ms': 0 },
     reason: 'Locks no longer pass through followers, so a plain write is more often the first call of its client to meet a frozen one.',
   },
 ];

@@ -81,7 +81,9 @@ for (const cell of chosen) {
     if (worseFigures(newer, older).includes(figure)) remarks.push(`${names.at(-2)} regressed`);
     for (const [at, runs] of all.slice(0, -1).entries()) {
       if (!worseFigures(today, runs).includes(figure)) continue;
-      const listed = exceptions.find((one) => one.than === names[at] && one.cells.test(cell.name) && one.figures.includes(figure));
+      const listed = exceptions.find(
+        ({ than, cells, bounds }) => than === names[at] && cells.test(cell.name) && medianOf(today, figure) <= (bounds[figure] ?? 0),
+      );
       if (listed === undefined) problems.push(`${cell.name}: "${figure}" is ${medians.at(-1)}, and ${medians[at]} in ${names[at]}.`);
       else used.add(listed);
       remarks.push(`worse than ${names[at]} (${listed === undefined ? 'NOT LISTED' : listed.isOpen ? 'open' : 'accepted'})`);

@@ -8,7 +8,7 @@ import * as product from './product.ts';
 test('the cells have every pair of event, load, round trip and addresses', () => {
   const rows = cells.map(({ name }) => name.split(', ')).filter((values) => values.length === 4);
   const count = (...columns: number[]): number => new Set(rows.map((values) => columns.map((at) => values[at]).join())).size;
-  expect([0, 1, 2, 3].map((at) => count(at))).toEqual([11, 3, 3, 2]);
+  expect([0, 1, 2, 3].map((at) => count(at))).toEqual([12, 3, 3, 2]);
   for (let one = 0; one < 4; one++) for (let other = 0; other < one; other++) expect(count(one, other)).toBe(count(one) * count(other));
 });
 
