@@ -2,7 +2,7 @@ import type { Client } from '@conclave/sdk';
 import type { ConclaveServer, Disk, DiskFile } from '@conclave/server';
 import { Random, VirtualRuntime } from '@conclave/testing';
 import { Machine, type SimulatedBackend, SimulatedCalls, SimulatedDisk, type SimulatedPeers } from '@conclave/testing/simulation';
-import { silentLog } from '@conclave/wire';
+import { type Connection, silentLog } from '@conclave/wire';
 import { DistantConnection } from './distant-connection.ts';
 
 export type Product = typeof import('./product.ts');
@@ -23,6 +23,8 @@ export interface ClientPlace {
   readonly roundTripMs?: number | undefined;
   /** Gives the client a single address, and chooses the member for each connection. Default: the client knows all members. */
   readonly balancer?: (() => Host) | undefined;
+  /** Wraps each connection at the member's end. */
+  readonly wrap?: ((connection: Connection) => Connection) | undefined;
 }
 
 /** A cluster of one release and its clients, in virtual time and with default options. */
@@ -86,7 +88,11 @@ export class Deployment {
   }
 
   /** Connects a client on a machine of its own. */
-  async connect({ roundTripMs = this.#options.roundTripMs, balancer }: ClientPlace = {}): Promise<{ client: Client; machine: Machine }> {
+  async connect({
+    roundTripMs = this.#options.roundTripMs,
+    balancer,
+    wrap = (same) => same,
+  }: ClientPlace = {}): Promise<{ client: Client; machine: Machine }> {
     const machine = this.#addMachine();
     const runtime = machine.boot();
     const near = this.calls.transportOf(machine);
@@ -98,7 +104,7 @@ export class Deployment {
         onSend: () => this.requests++,
         open: () => {
           const host = balancer?.() ?? (this.hosts.find((one) => one.machine.name === address) as Host);
-          return { connection: near(host.machine.name), hasCrashed: () => host.hasCrashed };
+          return { connection: wrap(near(host.machine.name)), hasCrashed: () => host.hasCrashed };
         },
       });
     const endpoints = balancer === undefined ? this.hosts.map((host) => host.machine.name) : ['balancer'];

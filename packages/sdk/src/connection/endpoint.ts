@@ -14,6 +14,7 @@ import { Backoff } from '../timing/backoff.ts';
 import { Breaker, type Health } from './breaker.ts';
 import { type KeepaliveSettings, Liveness, type Peer } from './liveness.ts';
 import { type Pace, silentMs, type Wait, waitMsMax } from './pace.ts';
+import { redial } from './redial.ts';
 
 /** Limits an attempt to connect. The kernel retries with growing pauses, so a new attempt succeeds earlier. */
 const connectTimeoutMs = 5_000;
@@ -72,6 +73,7 @@ export class Endpoint implements Peer {
   #connectMs = 0;
   /** Set if the last attempt failed quickly, which shows that the machine answers. */
   #wasRefused = false;
+  #redial: Timer | undefined;
   #retryTimer: Timer | undefined;
   #connectTimer: Timer | undefined;
 
@@ -222,6 +224,12 @@ export class Endpoint implements Peer {
     this.#liveness.ping();
   }
 
+  /** Called when a renewal is overdue. With one address, only another connection can reach another member. */
+  seekOtherMember(): void {
+    if (this.hasChoice) this.doubt();
+    else if (this.#redial === undefined) this.#liveness.pingAhead(() => this.#startRedial());
+  }
+
   /** Tests the client's connections if the process has just stood still. Timers alone notice a sleep of the machine seconds later. */
   noticePause(): void {
     this.#liveness.noticePause();
@@ -235,6 +243,11 @@ export class Endpoint implements Peer {
     this.#liveness.pingAfterPause();
   }
 
+  onHeard(): void {
+    // The streams of a replaced connection report their end too.
+    if (this.state === 'ready') this.#endRedial();
+  }
+
   onPing(): void {
     this.#listener.onSuspicion();
   }
@@ -242,7 +255,10 @@ export class Endpoint implements Peer {
   onPong(isAlive: boolean): void {
     if (this.#isRetired && !isAlive) this.close();
     else if (isAlive || this.state !== 'ready') this.#listener.onSuspicion();
-    else this.#replace('no answer to a ping');
+    else {
+      this.#startRedial();
+      this.#replace('no answer to a ping');
+    }
     this.#endVerifying();
   }
 
@@ -258,6 +274,7 @@ export class Endpoint implements Peer {
     this.#unsubscribe();
     this.#breaker.reset();
     this.#liveness.close();
+    this.#endRedial();
     this.#retryTimer?.cancel();
     this.#endAttempt();
     this.#connection.close();
@@ -276,13 +293,47 @@ export class Endpoint implements Peer {
     return connection;
   }
 
-  #onState(state: ConnectionState): void {
+  #startRedial(): void {
+    if (this.hasChoice || this.#isRetired) return;
+    this.#redial ??= redial(this.#runtime, {
+      connectMs: this.#connectMs,
+      mostMs: connectTimeoutMs,
+      open: () => this.#transport(this.address),
+      onEnd: (connection) => {
+        this.#redial = undefined;
+        if (connection !== undefined) this.#adopt(connection);
+      },
+    });
+  }
+
+  #endRedial(): void {
+    this.#redial?.cancel();
+    this.#redial = undefined;
+  }
+
+  /** Takes a connection that is ready in place of the present one. */
+  #adopt(connection: Connection): void {
+    if (this.state === 'ready') this.#replace('no answer to a ping');
+    // A subscriber to the status may have closed the client.
+    if (this.#isClosed) {
+      connection.close();
+      return;
+    }
+    this.#unsubscribe();
+    this.#connection.close();
+    this.#connection = connection;
+    this.#unsubscribe = connection.onState((state) => this.#onState(state));
+    this.#onState('ready', this.#connectMs);
+  }
+
+  #onState(state: ConnectionState, connectMs?: number): void {
     if (this.#isClosed) return;
     const attemptMs = this.#endAttempt();
     if (state === 'connecting') this.#beginAttempt();
+    else this.#endRedial();
     if (state === 'ready') {
       this.#connectionNumber++;
-      this.#connectMs = attemptMs;
+      this.#connectMs = connectMs ?? attemptMs;
       this.#backoff.reset();
       this.#liveness.renew();
       this.#failure = undefined;

@@ -44,6 +44,8 @@ export interface Peer {
   readonly hasChoice: boolean;
   /** Called when the process has stood still for long. */
   onPause(): void;
+  /** Called when the peer has sent something. */
+  onHeard(): void;
   /** Called when a ping is sent. */
   onPing(): void;
   /** Called when a ping is answered or has timed out, unless the connection was replaced before. */
@@ -78,6 +80,7 @@ export class Liveness {
   /** Instant on `runtime.boot()`. */
   #tickDueAt = 0;
   #isPinging = false;
+  #pingedAheadAt = Number.NEGATIVE_INFINITY;
   #lastPingAt = Number.NEGATIVE_INFINITY;
   #heardSincePing = true;
 
@@ -138,12 +141,14 @@ export class Liveness {
   hear(): void {
     this.#isActive = true;
     this.#heardSincePing = true;
+    this.#peer.onHeard();
     this.#heardAt = this.#runtime.monotonic();
     this.#unansweredAt = undefined;
   }
 
   /** Called when the connection is ready, or a ping was answered. */
   renew(): void {
+    this.#peer.onHeard();
     this.#heardAt = this.#runtime.monotonic();
     this.#silentMs = 0;
     this.#unansweredAt = undefined;
@@ -184,8 +189,22 @@ export class Liveness {
     this.#heardSincePing = false;
     const pinged = this.#peer.connection;
     this.#peer.onPing();
-    const leastMs = this.#costly > 0 ? patientPingMs : this.#patienceMs(now);
-    pinged.ping(Math.max(leastMs, this.#settings.keepaliveTimeoutMs), (isAnswered) => this.#onPong(pinged, isAnswered));
+    pinged.ping(this.#timeoutMs(now), (isAnswered) => this.#onPong(pinged, isAnswered));
+  }
+
+  /** Sends a ping that cannot cost the connection, once in each silence. Calls back if the peer stays silent. */
+  pingAhead(onSilent: () => void): void {
+    if (this.#isPinging || this.#pingedAheadAt >= this.#heardAt || this.#peer.state !== 'ready') return;
+    const now = this.#runtime.monotonic();
+    const pinged = this.#peer.connection;
+    this.#pingedAheadAt = now;
+    pinged.ping(this.#timeoutMs(now), (isAnswered) => {
+      if (!isAnswered && this.#heardAt <= now && pinged.state === 'ready') onSilent();
+    });
+  }
+
+  #timeoutMs(now: number): number {
+    return Math.max(this.#costly > 0 ? patientPingMs : this.#patienceMs(now), this.#settings.keepaliveTimeoutMs);
   }
 
   /** Returns the least timeout of a ping. Clients that dropped their connections to a slow store would bury it in handshakes. */

@@ -100,7 +100,7 @@ export class RenewalStream {
   /** Marks the stream as replaced. Responses to it still count; closes after the last one. */
   retire(): void {
     this.#isRetired = true;
-    this.#stream.endpoint?.doubt();
+    this.#stream.endpoint?.seekOtherMember();
     if (this.#asked.size === 0) this.close();
   }
 
