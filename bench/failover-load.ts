@@ -45,12 +45,12 @@ async function measure(kind: 'conclave' | 'etcd', fault: Fault, { rounds, etcd, 
     }
     const workload = new Workload(`round-${results.length}`);
     for (let at = 0; at < applications; at++) await workload.add(await open(endpoints));
-    await workload.begin();
+    await using operator = await open(endpoints);
+    await workload.begin(operator);
     // Random, so that faults fall anywhere between two heartbeats, renewals and probes.
     await sleep(1_000 + Math.random() * 3_000);
     const leader = await cluster.leader();
     const victim = fault.who === 'leader' ? leader : (cluster.members.filter((one) => one !== leader)[results.length % 2] as ClusterMember);
-    await using operator = await open(cluster.endpoints.filter((endpoint) => endpoint !== victim.endpoint));
     const heal = await strike(fault, { cluster, victim, disk: disks.get(victim.name), proxy: proxies[cluster.members.indexOf(victim)] });
     const killed = workload.killFlags(operator);
     await sleep(faultMs);
@@ -103,10 +103,11 @@ async function strike({ kind }: Fault, { cluster, victim, disk, proxy }: Target)
 /** Applications that each hold a lock, lead, are registered and follow flags, while they take free locks and write. */
 class Workload {
   readonly #name: string;
-  readonly #round: Round = { lockMs: 0, flagMs: 0, harm: [] };
+  readonly #round: Round = { lockMs: 0, flagMs: 0, failedKills: 0, plainWrites: 0, failedPlainWrites: 0, harm: [] };
   readonly #clients: Client[] = [];
   readonly #flags: Flags[] = [];
   readonly #calls: Promise<unknown>[] = [];
+  readonly #plainWrites: Promise<unknown>[] = [];
   #registrations: readonly bigint[] = [];
   #timer: NodeJS.Timeout | undefined;
   #isOver = false;
@@ -125,9 +126,13 @@ class Workload {
     this.#flags.push(await flags(client, this.#name));
   }
 
-  async begin(): Promise<void> {
+  async begin(operator: Client): Promise<void> {
     for (const name of switches)
-      await this.#flags[0]?.set(name, { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'on' });
+      await operations(operator).flags.set(this.#name, name, {
+        state: 'ENABLED',
+        variants: { on: true, off: false },
+        defaultVariant: 'on',
+      });
     await eventually('all have the flags', () => this.#flags.every((one) => switches.every((name) => one.boolean(name, false))));
     this.#registrations = await this.#listRegistrations();
     if (this.#registrations.length !== applications) throw new Error('not all applications are registered');
@@ -141,14 +146,14 @@ class Workload {
     for (const _ of this.#clients) this.#calls.push(this.#call(this.#calls.length));
     const kill = async (name: string, at: number): Promise<void> => {
       await sleep(at * 700);
+      const startedAt = performance.now();
       await eventually('the flag is killed', () =>
         operations(operator)
           .flags.kill(this.#name, name)
-          .catch(() => undefined),
+          .catch(() => void this.#round.failedKills++),
       );
-      const killedAt = performance.now();
       await eventually('all have seen the kill', () => this.#flags.every((one) => !one.boolean(name, false)));
-      this.#round.flagMs = Math.max(this.#round.flagMs, performance.now() - killedAt);
+      this.#round.flagMs = Math.max(this.#round.flagMs, performance.now() - startedAt);
     };
     await Promise.all(switches.map(kill));
   }
@@ -158,7 +163,8 @@ class Workload {
   }
 
   async end(): Promise<Round> {
-    await Promise.all(this.#calls);
+    await Promise.all([...this.#calls, ...this.#plainWrites]);
+    this.#round.plainWrites = this.#plainWrites.length;
     const left = await eventually('the store answers', () => this.#listRegistrations().catch(() => undefined));
     for (const revision of this.#registrations) if (!left.includes(revision)) this.#fail('a registration was lost');
     this.#isOver = true;
@@ -169,6 +175,8 @@ class Workload {
   async #call(number: number): Promise<void> {
     const client = this.#clients[number % applications] as Client;
     const written = number % 5 === 0 ? client.put(`${this.#name}/data`, `${number}`, { once: true }).catch(this.#fail) : undefined;
+    if (number % 5 === 1)
+      this.#plainWrites.push(client.put(`${this.#name}/plain`, `${number}`).catch(() => this.#round.failedPlainWrites++));
     const startedAt = performance.now();
     await lock(client, `${this.#name}/free-${number}`, async () => undefined).catch(this.#fail);
     this.#round.lockMs = Math.max(this.#round.lockMs, performance.now() - startedAt);

@@ -43,9 +43,14 @@ const flagFloorMs = { conclave: 6_000, etcd: 12_000 };
 export interface Round {
   /** Longest `lock()` of a free name, with its release. */
   lockMs: number;
-  /** Longest time from the answer to a kill until the last application has seen it. */
+  /** Longest time from the first attempt of a kill until the last application has seen it. */
   flagMs: number;
-  /** Lost locks, leaderships and registrations, and failed calls. */
+  /** Attempts to kill a flag that rejected. The operator has all addresses, and tries until it succeeds. */
+  failedKills: number;
+  /** Puts without `once`. They have no floor, because a put that was sent to the sick member cannot be sent again. */
+  plainWrites: number;
+  failedPlainWrites: number;
+  /** Lost locks, leaderships and registrations, and other failed calls. */
   readonly harm: string[];
 }
 
@@ -76,13 +81,18 @@ function judge({ who, kind, floorMs }: Fault, ours: readonly Round[], theirs: re
     if (isMissed) process.exitCode = 1;
     return `${(median(all) / 1_000).toFixed(2)} (${(Math.max(...all) / 1_000).toFixed(2)})${isMissed ? ' ABOVE THE FLOOR' : ''}`;
   };
+  const sum = (rounds: readonly Round[], field: Exclude<keyof Round, 'harm'>): number =>
+    rounds.reduce((all, round) => all + round[field], 0);
+  const plain = (rounds: readonly Round[]): string => `${sum(rounds, 'failedPlainWrites')} of ${sum(rounds, 'plainWrites')}`;
   const ourHarm = ours.flatMap(({ harm }) => harm);
   const theirHarm = theirs.flatMap(({ harm }) => harm);
-  if (ourHarm.length > 0) process.exitCode = 1;
+  if (ourHarm.length > 0 || sum(ours, 'failedKills') > 0) process.exitCode = 1;
   console.log(
     `${`${who} ${kind}`.padEnd(24)} lock() ${cell(ours, 'lockMs', floorMs)} / ${cell(theirs, 'lockMs')}   ` +
       `flag ${cell(ours, 'flagMs', flagFloorMs.conclave)} / ${cell(theirs, 'flagMs', flagFloorMs.etcd)}   ` +
-      `lost or failed ${ourHarm.length} / ${theirHarm.length}`,
+      `failed kills ${sum(ours, 'failedKills')} / ${sum(theirs, 'failedKills')}   ` +
+      `failed plain writes ${plain(ours)} / ${plain(theirs)}   ` +
+      `otherwise lost or failed ${ourHarm.length} / ${theirHarm.length}`,
   );
   if (ourHarm.length > 0) console.log(`  conclave, first: ${ourHarm[0]}`);
   if (theirHarm.length > 0) console.log(`  etcd, first: ${theirHarm[0]}`);
