@@ -3,6 +3,7 @@ import {
   Backoff,
   ConclaveError,
   type HeldKey,
+  isConclaveError,
   isRetryable,
   key as keyOf,
   type Namespace,
@@ -43,6 +44,8 @@ export class HeldEntry {
   #held: HeldKey | undefined;
   #hasBegun = false;
   #isTakingOver = false;
+  /** Error of the latest attempt to take the entry over. */
+  #takeOverError: unknown;
   #removal: Promise<void> | undefined;
 
   constructor(init: HeldEntryInit) {
@@ -88,7 +91,9 @@ export class HeldEntry {
       if (this.#init.signal.aborted)
         throw new ConclaveError({ code: 'hold-released', message: 'the instance has left: register it again', outcome: 'not-applied' });
       const begun = this.#hold(session, value);
-      await this.#orTaken(begun, begun.placed(options));
+      await this.#orTaken(begun, begun.placed(options)).catch((error: unknown) => {
+        throw isConclaveError(error, 'key-taken') ? this.#notTakenOver() : error;
+      });
     } else {
       await this.#orTaken(held, held.update(value, options));
     }
@@ -105,6 +110,15 @@ export class HeldEntry {
       });
       placed.then(resolve, reject).finally(() => status.unsubscribe());
     });
+  }
+
+  /** The entry of an earlier run is overwritten, so it is never the reason for a failure. */
+  #notTakenOver(): unknown {
+    const cause = this.#takeOverError;
+    if (cause !== undefined && !isRetryable(cause)) return cause;
+    const message =
+      'the entry of an earlier run of the instance was not replaced in time: check that the store is reachable and accepts writes';
+    return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'unknown', cause });
   }
 
   #hold(session: Session, value: string): HeldKey {
@@ -177,12 +191,16 @@ export class HeldEntry {
       try {
         const { guard, lease } = session;
         const isUnchanged = keyOf(this.#init.key).modRevision.equals(held.state.kv.modRevision);
+        // At most one copy finds the revision.
+        const copyable: RequestOptions & { onCopy(): void } = { onCopy() {} };
         await client
           .txn()
           .if(guard, isUnchanged)
           .then(put(this.#init.key, held.valueBytes, { lease }))
-          .commit();
+          .commit(copyable);
+        this.#takeOverError = undefined;
       } catch (err) {
+        this.#takeOverError = err;
         // A session without a lease will get a new one.
         if (!isRetryable(err) && session.slackMs > 0) this.#warnOfRefusal(err);
       }

@@ -1,4 +1,4 @@
-import type { RequestOptions } from '../call/procedure.ts';
+import type { CopyOptions, RequestOptions } from '../call/procedure.ts';
 import { retry } from '../call/retry.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
@@ -199,6 +199,10 @@ export class HeldKey extends Hold {
     const asHeld = put(this.keyBytes, value, { lease });
     // Cancelled with the lease. If the write still lands later, its guards fail, or the key has changed.
     const { signal } = lease;
+    const noteDoubt = (): void => {
+      this.#doubtful = [...this.#doubtful.slice(1 - doubtfulMax), value];
+    };
+    const creating: CopyOptions = { signal, onCopy: noteDoubt };
     // Unknown until the response: without one, the key may have been created again.
     this.#createRevision = undefined;
     const created = await namespace
@@ -206,9 +210,9 @@ export class HeldKey extends Hold {
       .if(...guards, keyOf(this.keyBytes).missing())
       .then(asHeld)
       .else(get(this.keyBytes))
-      .commit({ signal })
+      .commit(creating)
       .catch((error: unknown) => {
-        if (isConclaveError(error) && error.outcome === 'unknown') this.#doubtful = [...this.#doubtful.slice(1 - doubtfulMax), value];
+        if (isConclaveError(error) && error.outcome === 'unknown') noteDoubt();
         throw error;
       });
     if (created.succeeded) return this.#placed(sessionLease, created.revision, created.revision);
@@ -221,11 +225,13 @@ export class HeldKey extends Hold {
       this.#watch(sessionLease, created.revision + 1n);
       return { state: 'taken', kv };
     }
+    // At most one copy finds the revision. If another one answers, the next attempt finds the value.
+    const replacing: CopyOptions = { signal, onCopy() {} };
     const replaced = await namespace
       .txn()
       .if(...guards, keyOf(this.keyBytes).modRevision.equals(kv.modRevision))
       .then(asHeld)
-      .commit({ signal });
+      .commit(replacing);
     return replaced.succeeded ? this.#placed(sessionLease, kv.createRevision, replaced.revision) : { state: 'pending' };
   }
 
