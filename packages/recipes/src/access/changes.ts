@@ -1,7 +1,7 @@
 import { isConclaveError } from '@conclave/sdk';
 import { warnOfRefusal } from '../core/journal/compare-and-swap.ts';
 import type { ChangeSource } from '../core/journal/history.ts';
-import { authorshipIn, journalWrites, surplusOf } from '../core/journal/journal.ts';
+import { authorshipIn, writeEntry } from '../core/journal/journal.ts';
 import { etcdStore } from '../core/key-store.ts';
 import type { ChangeOptions, Operator } from '../core/operations/operator.ts';
 import { requestOf } from '../core/options.ts';
@@ -46,9 +46,7 @@ export async function recordAccess({ client, by }: Operator, change: AccessChang
   const request = requestOf(options);
   const subject = `the ${of === 'access' ? 'access of' : of} ${JSON.stringify(name)}`;
   try {
-    const store = etcdStore(client);
-    const [now, surplus] = await Promise.all([store.read([], request), surplusOf(recording, request)]);
-    await store.write(journalWrites(recording, now, new Map(), surplus), { targets: [], since: now.revision, existing: [] }, request);
+    await writeEntry(recording, await etcdStore(client).read([], request), request);
   } catch (err) {
     if (isConclaveError(err, 'permission-denied') || isConclaveError(err, 'no-space')) return warnOfRefusal(recording, subject, err);
     client.runtime.log.warn(

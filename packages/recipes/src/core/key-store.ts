@@ -1,6 +1,8 @@
 import {
   ConclaveError,
   del,
+  get,
+  isRetryable,
   type KeyValue,
   key,
   type ListResult,
@@ -9,9 +11,11 @@ import {
   type Operation,
   put,
   type RequestOptions,
+  retry,
   type Target,
   txn,
 } from '@conclave/sdk';
+import { withOutcome } from './errors.ts';
 
 export type StoredKey = Pick<KeyValue, 'key' | 'value' | 'modRevision'>;
 export type Targets = readonly Target[];
@@ -29,6 +33,13 @@ interface Guard {
   readonly since: bigint;
   /** Keys that must be as they were read. A condition on a range does not notice a deletion. */
   readonly existing: readonly StoredKey[];
+  /**
+   * Written key that no other change writes, such as the entry in the journal. It must be missing, so the write is applied at most once,
+   * and is sent again if it seems lost. Default: none.
+   */
+  readonly receipt?: string | undefined;
+  /** Called when a write with a receipt is sent again. The earlier copy may still arrive. */
+  onCopy?(): void;
 }
 
 /** Keys that a recipe reads and changes: in etcd, or in memory for the option `fixed`. */
@@ -41,6 +52,8 @@ export interface KeyStore {
 
 /** Number of operations in a nested transaction. */
 const groupSize = 64;
+/** Number of times that a write with a receipt is repeated after its response was lost: once for each other member of three. */
+const repeatsMax = 2;
 
 export function etcdStore(client: Namespace): KeyStore {
   return {
@@ -53,16 +66,33 @@ export function etcdStore(client: Namespace): KeyStore {
       const kvs = (result.responses as readonly ListResult[]).flatMap((listed) => listed.kvs);
       return { revision: revision ?? result.revision, keys: new Map(kvs.map((kv) => [kv.key, kv])) };
     },
-    async write(writes, { targets, since, existing }, options) {
-      const { succeeded, revision } = await client
+    async write(writes, { targets, since, existing, receipt, onCopy }, options = {}) {
+      const unchanged = [
+        ...targets.map((target) => key(target).modRevision.lessThan(since + 1n)),
+        ...existing.map((one) => key(one.key).modRevision.equals(one.modRevision)),
+      ];
+      const change = client
         .txn()
-        .if(
-          ...targets.map((target) => key(target).modRevision.lessThan(since + 1n)),
-          ...existing.map((one) => key(one.key).modRevision.equals(one.modRevision)),
-        )
-        .then(...operationsOf(writes))
-        .commit(options);
-      return succeeded ? revision : undefined;
+        .if(...unchanged, ...(receipt === undefined ? [] : [key(receipt).missing()]))
+        .then(...operationsOf(writes));
+      if (receipt === undefined) {
+        const { succeeded, revision } = await change.commit(options);
+        return succeeded ? revision : undefined;
+      }
+      let repeats = 0;
+      const send = async (rest: RequestOptions, attempt: number): Promise<bigint | undefined> => {
+        repeats = attempt;
+        if (attempt > 0) onCopy?.();
+        const copyable = { ...rest, onCopy: () => onCopy?.() };
+        const result = await change.else(get(receipt)).commit(copyable);
+        return result.succeeded ? result.revision : result[0]?.createRevision;
+      };
+      const isLost = (error: unknown): boolean => isRetryable(error) && error.outcome === 'unknown' && error.code !== 'deadline-exceeded';
+      try {
+        return await retry(client, options, send, (error) => repeats < repeatsMax && isLost(error));
+      } catch (error) {
+        throw repeats > 0 ? withOutcome(error, 'unknown') : error;
+      }
     },
   };
 }

@@ -1,4 +1,5 @@
 import { ConclaveError, isConclaveError, type RequestOptions, withCaller } from '@conclave/sdk';
+import { withOutcome } from '../errors.ts';
 import type { KeyStore, Snapshot, Targets, Writes } from '../key-store.ts';
 import { entriesFrom, journalRoot, journalWrites, type Recording, surplusOf } from './journal.ts';
 
@@ -29,6 +30,7 @@ export interface Swap {
 /**
  * Reads keys, and writes the planned ones with their entry in the journal, unless another process has written in between. If the
  * store refuses the entry, writes without it and warns. Resolves with the revision, or with 0 if the plan writes nothing.
+ * A write with an entry is sent again if it seems lost: see "The journal" in DESIGN.md.
  *
  * @throws the error of `plan`; ConclaveError `conflict`, …
  */
@@ -37,6 +39,10 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
   const options = { deadlineMs: given?.deadlineMs, signal: given?.signal };
   /** Reason why the change cannot be recorded. */
   let refusal: unknown;
+  /** Entry of an attempt that was copied. Later attempts use its key, so that at most one of them all is applied. */
+  let copiedKey: string | undefined;
+  /** Set if a copy that has met a conflict could pass its guard once the conflicting key is deleted. */
+  let mayPassLater = false;
   const noteRefusal = (error: unknown, onlyDeletes = false): undefined => {
     const codes = ['permission-denied', 'request-too-large', 'too-many-operations'] as const;
     if (!codes.some((code) => isConclaveError(error, code)) && !(onlyDeletes && isConclaveError(error, 'no-space'))) throw error;
@@ -48,9 +54,13 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
       const reading = refusal === undefined && record !== undefined ? surplusOf(record, options).catch(noteRefusal) : undefined;
       const [now, surplus] = await Promise.all([store.read(targets, options).catch(askForBoth), reading]);
+      // The entry was not found, but may have been trimmed.
+      if (copiedKey !== undefined && copiedKey < (surplus?.[0] ?? '')) throw unconfirmed(subject);
       const writes = await swap.plan(now);
+      if (writes.size === 0 && mayPassLater) throw unconfirmed(subject);
       if (writes.size === 0) return 0n;
-      const entry = record && journalWrites(record, now, writes, surplus ?? []);
+      const entry =
+        record && journalWrites({ ...record, entryKey: copiedKey }, now, writes, surplus?.filter((key) => key !== copiedKey) ?? []);
       const existing = [...kept, ...(writes.size > existingMax ? [] : writes.keys())].flatMap((key) => now.keys.get(key) ?? []);
       const guard = { targets: guarded, since: now.revision, existing };
       let revision: bigint | undefined;
@@ -58,15 +68,26 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
       if (record !== undefined && entry !== undefined && refusal === undefined) {
         // A key that is created and deleted again leaves nothing that would stop a late copy of this request, except the journal.
         // Only the first attempt compares other entries than its own, so that changes of different keys cannot starve each other.
-        const isCreation = attempt === 0 && [...writes].some(([name, value]) => value !== undefined && !now.keys.has(name));
-        const witnesses = isCreation ? [entriesFrom(record, now.revision)] : [...entry.keys()].slice(0, 1);
-        const recorded = store.write(new Map([...writes, ...entry]), { ...guard, targets: [...guarded, ...witnesses] }, options);
+        const isCreation = [...writes].some(([name, value]) => value !== undefined && !now.keys.has(name));
+        const witnesses = isCreation && attempt === 0 ? [entriesFrom(record, now.revision)] : [];
+        const [receipt] = entry.keys();
+        const onCopy = (): void => {
+          copiedKey = receipt;
+          mayPassLater ||= isCreation && attempt > 0;
+        };
+        const recorded = store.write(
+          new Map([...writes, ...entry]),
+          { ...guard, targets: [...guarded, ...witnesses], receipt, onCopy },
+          options,
+        );
         revision = await recorded.catch((error: unknown) => noteRefusal(error, deletions !== undefined));
       }
       const isFull = isConclaveError(refusal, 'no-space');
       if (entry === undefined || refusal !== undefined) revision = await store.write((isFull && deletions) || writes, guard, options);
       // etcd applies the write with which it reaches its quota, so the conflict may be with this change itself.
       if (revision === undefined && isConclaveError(refusal, 'no-space') && refusal.outcome === 'unknown') throw refusal;
+      // Without the entry, nothing tells whether the conflict is with a copy.
+      if (revision === undefined && refusal !== undefined && copiedKey !== undefined) throw unconfirmed(subject);
       if (revision === undefined) {
         if (swap.onConflict !== undefined) await swap.onConflict(attempt + 1);
         continue;
@@ -75,10 +96,16 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
       return revision;
     }
   } catch (error) {
-    throw withCaller(error);
+    throw withCaller(copiedKey === undefined ? error : withOutcome(error, 'unknown'));
   }
+  if (copiedKey !== undefined) throw unconfirmed(subject);
   const message = `other processes kept changing ${subject}: nothing was written`;
   throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+}
+
+function unconfirmed(subject: string): ConclaveError {
+  const message = `a write got no response while other processes changed ${subject}: check the present state before you repeat the change`;
+  return new ConclaveError({ code: 'conflict', message, outcome: 'unknown' });
 }
 
 /** Adds the fix to the refusal of a change that must have its entry. */

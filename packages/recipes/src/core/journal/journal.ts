@@ -1,6 +1,6 @@
 import { type KeyRange, type KeyValue, type Namespace, prefix, type RequestOptions, randomId, range } from '@conclave/sdk';
 import { type ProcessInfo, processIn, processOf, timeIn } from '../identity.ts';
-import type { Snapshot, Writes } from '../key-store.ts';
+import { etcdStore, type Snapshot, type Writes } from '../key-store.ts';
 import { type Problem, parseRecord } from '../operations/listing.ts';
 import { assertValue, type Rules, rule } from '../options.ts';
 
@@ -27,6 +27,8 @@ export interface Recording extends Authorship {
   isSecret?(key: string, value: string): boolean;
   /** Edits to record in place of the writes, for a change that was tried and not made. */
   readonly attempted?: readonly Partial<Edit>[];
+  /** Key of the entry. Default: a new one. */
+  readonly entryKey?: string | undefined;
   /** Id of the trial that the change ends. */
   readonly trial?: string | undefined;
   /** Makes an entry without edits, which the lists of changes of every release skip. */
@@ -96,7 +98,7 @@ export async function surplusOf({ client, scope }: Recording, options: RequestOp
   return kvs.slice(0, Math.max(0, count + 1 - entriesMax)).map(({ key }) => key);
 }
 
-/** Returns the writes that record a change, and delete the surplus. Returns none if no value changes. */
+/** Returns the entry that records a change, followed by the deletions of the surplus. Returns none if no value changes. */
 export function journalWrites(recording: Recording, now: Snapshot, writes: Writes, surplus: readonly string[]): Writes {
   const { client, scope, action, by, reason, undoes, isEdit, isSecret, attempted, trial, adopted } = recording;
   const made = [...writes].flatMap(([key, value]): object[] => {
@@ -124,7 +126,14 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
     text = JSON.stringify({ ...head, edits: (edits as Edit[]).map(({ key, hidden }) => ({ key, hidden: hidden ?? 'too-large' })) });
   // Keys sort by the revision that was read. Changes of different keys may have read the same one.
   const id = `${hexOf(now.revision)}-${randomId(runtime, { parts: 1, bits: 48 })}`;
-  return new Map([[`${journalRoot}${scope}/${id}`, text], ...surplus.map((key) => [key, undefined] as const)]);
+  return new Map([[recording.entryKey ?? `${journalRoot}${scope}/${id}`, text], ...surplus.map((key) => [key, undefined] as const)]);
+}
+
+/** Writes an entry that accompanies no other write. */
+export async function writeEntry(recording: Recording, now: Snapshot, options: RequestOptions): Promise<void> {
+  const writes = journalWrites(recording, now, new Map(), await surplusOf(recording, options));
+  const [receipt] = writes.keys();
+  await etcdStore(recording.client).write(writes, { targets: [], since: now.revision, existing: [], receipt }, options);
 }
 
 /** Returns the entries of the changes that have read this revision or a later one. */

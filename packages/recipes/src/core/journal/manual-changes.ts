@@ -1,6 +1,6 @@
 import { isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
-import { etcdStore, type Snapshot } from '../key-store.ts';
-import { type Authorship, type Edit, type JournalEntry, journalRoot, journalWrites, readEntry, surplusOf } from './journal.ts';
+import type { Snapshot } from '../key-store.ts';
+import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry, writeEntry } from './journal.ts';
 
 /** Change that no import has made. Its fields are null if the journal has no entry for it. */
 export interface ManualChange {
@@ -97,8 +97,7 @@ export async function adopt(
     for (let at = 0; at < manual.length; at += adoptedMax) {
       const revisions = manual.slice(at, at + adoptedMax).map((key) => [key, `${now.keys.get(key)?.modRevision ?? 0n}`]);
       const record = { client, scope, action: 'adopt', by, reason, adopted: Object.fromEntries(revisions) };
-      const writes = journalWrites(record, now, new Map(), await surplusOf(record, request));
-      await etcdStore(client).write(writes, { targets: [], since: now.revision, existing: [] }, request);
+      await writeEntry(record, now, request);
     }
   } catch (err) {
     const isDenied = isConclaveError(err, 'permission-denied');
