@@ -87,7 +87,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     },
     { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'] },
     { name: 'interop', args: proofs, paths: ['test/etcd/interop/'] },
-    { name: 'proxies', args: [...proofs, '--maxConcurrency', '6'], paths: ['test/network/proxies/'] },
+    { name: 'proxies', args: [...proofs, '--maxConcurrency', '8'], paths: ['test/network/proxies/'], installs: true },
     {
       name: 'serve',
       args: [...proofs, '--maxConcurrency', '2'],

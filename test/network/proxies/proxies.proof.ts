@@ -1,14 +1,28 @@
 // Runs the SDK's watches, leases and locks through real proxies, with the configurations of docs/guides/proxies.md.
-import { once } from 'node:events';
+// Then runs an ordinary application against each HTTP/2 server that it may meet: etcd's with TLS, ours, and those of the proxies.
 import { existsSync, writeFileSync } from 'node:fs';
-import { connect as connectSocket } from 'node:net';
 import { dirname, join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
 import { lock } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
-import { blocksOf, etcdBinary, eventually, freePort, launch, launchServer, type RunningProcess, within } from '@conclave/testkit';
-import { afterAll, expect, test } from 'vitest';
+import {
+  blocksOf,
+  etcdBinary,
+  eventually,
+  freePort,
+  launch,
+  launchEtcd,
+  launchServer,
+  type RunningProcess,
+  ServeCluster,
+  within,
+} from '@conclave/testkit';
+import { afterAll, beforeAll, expect, type TestContext, test } from 'vitest';
+import { installTools, tool } from '../../release/deploy/tools.ts';
 import { CertificateFiles } from '../tls/certificate-files.ts';
+import { checkApplication, patient } from './application.ts';
+
+beforeAll(() => installTools(['traefik']), 600_000);
 
 const files = new CertificateFiles();
 afterAll(() => files[Symbol.dispose]());
@@ -18,8 +32,11 @@ const issued = files.authority.issue('', ['127.0.0.1']);
 files.pair('proxy', issued);
 files.write('proxy-and-key.pem', issued.cert + issued.key);
 
+const clientTls = { ca, ...files.authority.issue('app') };
+const betweenBlocks = '\n---\n';
+
 interface Proxy {
-  /** Language of its code block in the guide. */
+  /** Language of its code blocks in the guide. */
   readonly language: string;
   /** Makes the changes that the guide names for running without TLS. */
   withoutTls(configuration: string): string;
@@ -57,6 +74,20 @@ const proxies: Readonly<Record<string, Proxy>> = {
       return [installed('nginx'), '-p', folder, '-c', written(join(folder, 'nginx.conf'), whole)];
     },
   },
+  Traefik: {
+    language: 'yaml',
+    withoutTls: (text) =>
+      text
+        .replace('tls: {}', '')
+        .replace(/serversTransport:.*/s, '')
+        .replace('https:', 'h2c:'),
+    command(text, folder) {
+      const [main = '', routes = ''] = text.split(betweenBlocks);
+      writeFileSync(join(folder, 'routes.yml'), routes);
+      const offline = 'global: { checkNewVersion: false, sendAnonymousUsage: false }';
+      return [tool('traefik'), '--configFile', written(join(folder, 'traefik.yml'), `${offline}\n${main}`)];
+    },
+  },
   "etcd's grpc-proxy": {
     language: 'text',
     withoutTls: (text) => text.replace(/^.*\.pem.*\n/gm, '').replace('https:', 'http:'),
@@ -66,7 +97,7 @@ const proxies: Readonly<Record<string, Proxy>> = {
 
 function launchProxy(name: string, member: RunningProcess, isSecure: boolean): Promise<RunningProcess> {
   const { language, withoutTls, command } = proxies[name]!;
-  const [printed = ''] = blocksOf('docs/guides/proxies.md', [language]);
+  const printed = blocksOf('docs/guides/proxies.md', [language]).join(betweenBlocks);
   const chosen = isSecure ? printed : withoutTls(printed);
   // Without these addresses a proxy would use its defaults, where something else may listen.
   if (!chosen.includes('10.0.0.9:2379') || !chosen.includes('10.0.0.1:2379'))
@@ -82,15 +113,21 @@ function launchProxy(name: string, member: RunningProcess, isSecure: boolean): P
     scheme: isSecure ? 'https' : 'http',
     choosePort: freePort,
     command: (dataDir, port) => command(configuration(port), dirname(dataDir)),
-    ready: async (_child, port) => void (await eventually(`${name} listens`, () => isListening(port))),
+    ready: async (_child, port) => void (await eventually(`${name} forwards calls`, () => isForwarding(port, isSecure))),
   });
 }
 
-async function isListening(port: number): Promise<boolean> {
-  const socket = connectSocket(port, '127.0.0.1');
-  const isOpen = await once(socket, 'connect').then(Boolean, () => false);
-  socket.destroy();
-  return isOpen;
+/** Makes a call, because Traefik listens before it has loaded its routes and its certificate. */
+async function isForwarding(port: number, isSecure: boolean): Promise<boolean> {
+  await using client = await connect(`127.0.0.1:${port}`, { lazy: true, ...(isSecure && { tls: clientTls }) });
+  return await client.get('ready').then(
+    () => true,
+    () => false,
+  );
+}
+
+function printOnFailure({ onTestFailed }: TestContext, peer: Pick<RunningProcess, 'name' | 'output'>): void {
+  onTestFailed(() => console.log(`The end of the output of ${peer.name}:\n${peer.output.slice(-2_000)}`));
 }
 
 /** Starts a watch, and resolves with it and with the list that its events go to. */
@@ -163,12 +200,12 @@ const cases = Object.keys(proxies).flatMap((name) => [[name, 'with'] as const, [
 
 test.concurrent.for(cases)(
   'watches, leases and locks work through %s %s TLS, also across a restart of the member',
-  async ([name, tls], { onTestFailed }) => {
+  async ([name, tls], context) => {
     const isSecure = tls === 'with';
     await using member = await launchServer({ tls: isSecure ? memberPair : undefined });
     await using proxy = await launchProxy(name, member, isSecure);
-    onTestFailed(() => console.log(`The end of the output of ${name}:\n${proxy.output.slice(-2_000)}`));
-    const options = { deadlineMs: 60_000, keepaliveTimeoutMs: 20_000, ...(isSecure && { tls: { ca, ...files.authority.issue('app') } }) };
+    printOnFailure(context, proxy);
+    const options = { ...patient, ...(isSecure && { tls: clientTls }) };
     await using direct = await connect(member.clientUrl, options);
     await using builtIn = await connect(proxy.clientUrl, options);
     await using grpcJs = await connect(proxy.clientUrl, { ...options, grpc: 'grpc-js' });
@@ -199,3 +236,39 @@ test.concurrent.for(cases)(
     expect(taken.token).toBeGreaterThan(token);
   },
 );
+
+/** Enables authentication, and returns a client of the user `root`. */
+async function rootOf(member: RunningProcess): Promise<Client> {
+  const options = { ...patient, tls: { ca } };
+  const password = 'the password of root';
+  await using client = await connect(member.clientUrl, options);
+  await client.users.add('root', { password });
+  await client.users.grantRole('root', 'root');
+  await client.auth.enable();
+  return await connect(member.clientUrl, { ...options, credentials: { username: 'root', password } });
+}
+
+test.for(['3.5', '3.7'] as const)('a busy application loses nothing on etcd %s with TLS', async (version, context) => {
+  await using etcd = await launchEtcd({ version, tls: memberPair });
+  printOnFailure(context, etcd);
+  await using root = await rootOf(etcd);
+  await checkApplication({ root, route: { endpoints: etcd.clientUrl, tls: { ca } }, pids: [etcd.pid] });
+});
+
+test('a busy application loses nothing on conclave serve', async (context) => {
+  await using cluster = new ServeCluster();
+  // Several throttled members could hold an election, in which a write may rightly fail.
+  await cluster.start(1);
+  const machine = cluster.machines[0]!;
+  printOnFailure(context, machine);
+  await using root = await connect(machine.address, { ...patient, ...machine.root });
+  await checkApplication({ root, route: { endpoints: machine.address, tls: machine.root.tls }, pids: [machine.pid] });
+});
+
+test.for(['nginx', 'HAProxy', 'Traefik'])('a busy application loses nothing behind %s', async (name, context) => {
+  await using member = await launchServer({ tls: memberPair });
+  await using proxy = await launchProxy(name, member, true);
+  printOnFailure(context, proxy);
+  await using root = await rootOf(member);
+  await checkApplication({ root, route: { endpoints: proxy.clientUrl, tls: { ca } }, pids: [proxy.pid] });
+});

@@ -1,4 +1,4 @@
-/** Installs Helm, Kubernetes, Compose, rclone, SeaweedFS and actionlint from conda-forge, and runs programs. */
+/** Installs Helm, Kubernetes, Compose, rclone, SeaweedFS, Traefik and actionlint from conda-forge, and runs programs. */
 import { execFile, spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
@@ -13,6 +13,7 @@ const packages = {
   'kube-scheduler': 'kubernetes-server',
   kubectl: 'kubernetes-client',
   rclone: 'rclone',
+  traefik: 'traefik',
   weed: 'seaweedfs',
   'docker-compose': 'docker-compose',
 };
