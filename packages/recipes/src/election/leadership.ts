@@ -50,7 +50,7 @@ export class Leadership extends Held {
 
   /**
    * Resigns, so that the next candidate can lead immediately. Idempotent. If the call rejects, the outcome may be unknown. The
-   * leadership then ends with its lease at the latest.
+   * leadership then ends soon after the store returns, or with its lease at the latest.
    *
    * @throws ConclaveError `unavailable`, `deadline-exceeded`
    */

@@ -1,6 +1,7 @@
 import { Gate, type Namespace } from '@conclave/sdk';
 import { processOf } from '../core/identity.ts';
 import { Deleter } from './deleter.ts';
+import { LateGrants } from './late-grants.ts';
 import type { Place } from './place.ts';
 
 const concurrentRequestsMax = 64;
@@ -16,11 +17,12 @@ interface StackBudget {
 /** State that the places of one client share. Each namespace object counts as a client, because keys are relative to it. */
 export class ClientState {
   static readonly #byClient = new WeakMap<Namespace, ClientState>();
-  /** The namespaces of a client share one budget, because a program may create a namespace for each call. */
-  static readonly #stackBudgets = new WeakMap<Namespace['runtime'], StackBudget>();
+  /** The namespaces of a client share these, because a program may create a namespace for each call. */
+  static readonly #byRuntime = new WeakMap<Namespace['runtime'], { stackBudget: StackBudget; lateGrants: LateGrants }>();
 
   /** Limits the concurrent requests of the calls that do not have their turn yet. */
   readonly gate: Gate = new Gate(concurrentRequestsMax);
+  readonly lateGrants: LateGrants;
   readonly deleter: Deleter;
   /** Equal for all objects of one namespace. A client of version 0.1.0 does not tell its prefix, and stands for itself. */
   readonly namespaceId: string | Namespace;
@@ -44,8 +46,13 @@ export class ClientState {
     this.deleter = new Deleter(client);
     const prefix = client.context?.prefix;
     this.namespaceId = prefix === undefined ? client : Buffer.from(prefix).toString('latin1');
-    this.#stackBudget = ClientState.#stackBudgets.get(client.runtime) ?? { since: Number.NEGATIVE_INFINITY, used: 0 };
-    ClientState.#stackBudgets.set(client.runtime, this.#stackBudget);
+    const shared = ClientState.#byRuntime.get(client.runtime) ?? {
+      stackBudget: { since: Number.NEGATIVE_INFINITY, used: 0 },
+      lateGrants: new LateGrants(client.runtime, concurrentRequestsMax),
+    };
+    ClientState.#byRuntime.set(client.runtime, shared);
+    this.#stackBudget = shared.stackBudget;
+    this.lateGrants = shared.lateGrants;
   }
 
   /** Fields of JSON that name the process, each after a comma. Empty with `identity: false`. */

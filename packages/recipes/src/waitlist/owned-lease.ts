@@ -1,8 +1,9 @@
 // Places that have a lease to themselves. Revoking it removes the place, whether or not that was written.
-import { ConclaveError, isConclaveError, type Lease } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type Lease, retry } from '@conclave/sdk';
 import { type Acquired, type Acquisition, awaitRemoval, rejectionOf } from './acquisition.ts';
 import { ClientState } from './client-state.ts';
 import type { Entry } from './entry.ts';
+import { isLate } from './late-grants.ts';
 import { LeaseState } from './lease-state.ts';
 import { idleLeasesOf, isTransient, type Place, placeOf } from './place.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
@@ -34,9 +35,16 @@ async function grant({ target: { client, kind }, scope, mayWait }: Acquisition, 
     granted = client.lease.grant({ ttlSeconds, signal: scope.signal });
     return granted;
   };
+  const repeatIfLate = (error: unknown): Promise<Lease> => {
+    if (!mayWait || !isLate(error)) throw error;
+    const { signal } = scope;
+    const { lateGrants } = ClientState.of(client);
+    // Starts with the error, so that the warning about a lasting failure counts from now.
+    return scope.race(retry(client, { signal }, (_, attempt) => (attempt === 0 ? Promise.reject(error) : lateGrants.pass(send, signal))));
+  };
   try {
     // A call that may not wait does not wait for an unavailable server either.
-    return await retryInScope(client, scope, send, mayWait ? isTransient : () => false);
+    return await retryInScope(client, scope, send, (error) => mayWait && isTransient(error) && !isLate(error)).catch(repeatIfLate);
   } catch (error) {
     // The scope may have ended just after the answer. If this fails, the lease expires.
     granted?.then((lease) => lease.revoke()).catch(() => undefined);
@@ -117,7 +125,7 @@ export async function releaseOwned(place: Place, isLost = false): Promise<boolea
   } catch (error) {
     // A lease without keys blocks nobody until it expires.
     const mayHaveKeys = outcome === 'unknown' || (outcome === 'missing' && place.keys.length > 1);
-    if (mayHaveKeys) throw error;
+    if (mayHaveKeys) failRelease(place, error);
   }
   return outcome !== 'missing';
 }
@@ -132,7 +140,15 @@ async function deleteByRevoking(place: Place): Promise<true> {
   try {
     await place.lease.revoke();
     return true;
+  } catch (error) {
+    return failRelease(place, error);
   } finally {
     place.successor?.wake(undefined);
   }
+}
+
+/** Throws the error of a revocation, and leaves further attempts to the client. A client up to version 0.5.0 makes none. */
+function failRelease({ client, lease }: Place, error: unknown): never {
+  if (isTransient(error)) client.lease.revokeLater?.(lease);
+  throw error;
 }

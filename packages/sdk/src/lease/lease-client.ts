@@ -17,8 +17,9 @@ import { type Instant, now } from './instant.ts';
 import { Lease, type LeaseHolder, type LeaseState } from './lease.ts';
 import { LeaseKeeper } from './lease-keeper.ts';
 import { Occupants } from './occupants.ts';
+import { PendingRevocations } from './pending-revocations.ts';
 
-const sessionCallsMax = 64;
+const concurrentCallsMax = 64;
 
 export interface GrantOptions extends RequestOptions {
   /**
@@ -52,14 +53,16 @@ export interface Granted {
 export class LeaseRegistry implements LeaseHolder {
   readonly occupants: Occupants;
   readonly idle: IdleLeases;
+  readonly pendingRevocations: PendingRevocations;
   /** Limits the concurrent requests of sessions, of which a client may have thousands. */
-  readonly gate: Gate = new Gate(sessionCallsMax);
+  readonly gate: Gate = new Gate(concurrentCallsMax);
   readonly #engine: Engine;
   readonly #keeper: LeaseKeeper;
 
   constructor(engine: Engine) {
     this.#engine = engine;
     this.occupants = new Occupants(engine);
+    this.pendingRevocations = new PendingRevocations(this, concurrentCallsMax);
     this.#keeper = new LeaseKeeper(engine);
     this.idle = new IdleLeases(engine, this.#keeper, async (wanted) => {
       const { id, ttlSeconds, provenAt } = await this.grantUnkept(wanted, {});
@@ -210,6 +213,10 @@ export class LeaseRegistry implements LeaseHolder {
     }
   }
 
+  async exists(id: bigint, options: RequestOptions): Promise<boolean> {
+    return (await this.#request(timeToLiveProcedure, { id }, noKeys, options)) !== undefined;
+  }
+
   onEnd(lease: Lease, state: Exclude<LeaseState, 'held'>, reason: string): void {
     this.#keeper.forget(lease);
     if (state !== 'lost' || lease.isIdle || this.#engine.isClosed) return;
@@ -300,6 +307,20 @@ export class LeaseClient {
    */
   async revoke(id: Integer, options?: RequestOptions): Promise<void> {
     await this.#registry.revokeId(toId(id, 'id'), options);
+  }
+
+  /**
+   * Repeats a failed revocation in the background, until the store answers or the client closes. Keeps no process alive. No other
+   * process may be able to take the lease over. For packages built on this client.
+   *
+   * @hidden
+   * @example
+   * ```ts
+   * await lease.revoke().catch(() => client.lease.revokeLater(lease));
+   * ```
+   */
+  revokeLater(lease: Lease): void {
+    this.#registry.pendingRevocations.add(lease.id);
   }
 
   /**

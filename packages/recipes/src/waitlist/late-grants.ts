@@ -1,0 +1,57 @@
+import { isConclaveError, type Namespace, onAbort } from '@conclave/sdk';
+
+/** Longest answer time that distance explains. It leaves room for twice the load within the default deadline. */
+const promptMs = 1_000;
+
+/** Returns whether a request has passed its deadline, in the client or in the server. The store may still have to apply it. */
+export function isLate(error: unknown): boolean {
+  return isConclaveError(error, 'deadline-exceeded') || isConclaveError(error, 'request-timeout');
+}
+
+/** Repeats the late grants of a client one at a time, and one more for each prompt answer. See "Overload" in DESIGN.md. */
+export class LateGrants {
+  readonly #runtime: Namespace['runtime'];
+  readonly #sizeMax: number;
+  readonly #waiting = new Set<() => void>();
+  #size = 1;
+  #running = 0;
+
+  constructor(runtime: Namespace['runtime'], sizeMax: number) {
+    this.#runtime = runtime;
+    this.#sizeMax = sizeMax;
+  }
+
+  /** Makes the call in its turn. Rejects with the signal's reason if it is aborted before that. */
+  async pass<Result>(call: () => Promise<Result>, signal: AbortSignal): Promise<Result> {
+    signal.throwIfAborted();
+    await new Promise<void>((resolve, reject) => {
+      const enter = (): void => {
+        stopListening();
+        resolve();
+      };
+      const stopListening = onAbort(signal, () => this.#waiting.delete(enter) && reject(signal.reason));
+      this.#waiting.add(enter);
+      this.#admit();
+    });
+    const sentAt = this.#runtime.monotonic();
+    try {
+      const result = await call();
+      this.#size = Math.min(this.#sizeMax, this.#size + 1);
+      return result;
+    } finally {
+      this.#running--;
+      const isLast = this.#running + this.#waiting.size === 0;
+      if (isLast || this.#runtime.monotonic() - sentAt > promptMs) this.#size = 1;
+      this.#admit();
+    }
+  }
+
+  #admit(): void {
+    for (const enter of this.#waiting) {
+      if (this.#running >= this.#size) return;
+      this.#running++;
+      this.#waiting.delete(enter);
+      enter();
+    }
+  }
+}
