@@ -20,7 +20,8 @@ async function followers(fault: Fault) {
       if (!isStruck || number > 1) return;
       struck = members[client.state.endpoints.findIndex(({ address }) => address === endpoint)] as number;
       if (fault === 'is frozen') store.pause(struck);
-      else store.partition([struck], [client], { isOneWay: true });
+      // The request arrives before the partition.
+      else store.runtime.timer(2, () => store.partition([struck], [client]));
     });
     next();
   };
@@ -54,6 +55,8 @@ test.each(faults.flatMap((fault) => steps.map((step) => [step, fault] as const))
     const startedAt = store.runtime.monotonic();
     await store.run(lock(client, 'a', async () => undefined));
     expect(store.runtime.monotonic() - startedAt).toBeLessThan(300);
+    // The fault has taken effect.
+    expect(store.runtime.monotonic() - startedAt).toBeGreaterThan(100);
     await f.heal();
     expect((await store.run(client.list(prefix('a/')))).count).toBe(0);
   },
