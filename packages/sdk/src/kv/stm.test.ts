@@ -75,6 +75,17 @@ test('reuses the values found by a conflicting commit for the next attempt', asy
   ]);
 });
 
+test('commits all of 10 concurrent changes of five keys from a far client', async () => {
+  await using store = await cluster({ seed: 1, delayMs: [40, 40] });
+  const client = await store.client();
+  const raise = () =>
+    client.stm(async (tx) => {
+      for (const key of 'abcde') tx.put(key, `${Number((await tx.get(key)) ?? 0) + 1}`);
+    });
+  await store.run(Promise.all(Array.from({ length: 10 }, raise)));
+  expect((await store.run(client.get('e')))?.value).toBe('10');
+});
+
 test.each([
   [50, 2],
   [10, 25],

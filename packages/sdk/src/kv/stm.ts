@@ -31,7 +31,7 @@ export interface StmOptions extends RequestOptions {
 }
 
 const attemptsMaxDefault = 100;
-const retryInitialMs = 4;
+const retryInitialMs = 10;
 const retryMaxMs = 250;
 
 const isolations: readonly Isolation[] = ['serializableSnapshot', 'serializable', 'repeatableReads', 'readCommitted'];
@@ -70,9 +70,9 @@ export async function runStm<T>(
       found = undefined;
     }
     if (attempts >= attemptsMax) throw conflict(attempts);
-    // The first retry starts at once, with the values that the commit found. After a pause they are outdated if the keys are busy.
-    if (attempts === 1) continue;
-    found = undefined;
+    // After a pause, the values of busy keys are outdated. The commit that fails with them reads all keys in one round trip, and the next
+    // attempt uses those at once.
+    if (attempts % 2 === 1) continue;
     await pause(engine, Math.min(backoff.next(), Math.max(0, limit.remainingMs)), limit.signal);
   }
 }
