@@ -23,6 +23,7 @@ test.for([
   { roundTripMs: 1, isReading: false },
   { roundTripMs: 1, isReading: true },
   { roundTripMs: 30, isReading: false },
+  { roundTripMs: 60, isReading: false },
 ])('no lock is lost if the balancer chooses the frozen member three more times: %j', async ({ roundTripMs, isReading }) => {
   const deployment = new Deployment(product, { seed: 1, roundTripMs });
   await deployment.run(async () => {
@@ -60,11 +61,12 @@ test.for([
   });
 });
 
-test('writes succeed that begin in the last 2 s of the pause of a single server', async () => {
-  const deployment = new Deployment(product, { seed: 1, roundTripMs: 1, members: 1 });
+test.for([1, 3])('writes succeed that begin in the last 2 s of the pause of their member, of %d', async (members) => {
+  const deployment = new Deployment(product, { seed: 1, roundTripMs: 1, members });
   await deployment.run(async () => {
-    const { clients } = await startHolders(deployment, {});
-    void deployment.freeze(deployment.leader, 5_000);
+    const { leader, follower } = deployment;
+    const { clients } = await startHolders(deployment, { balancer: () => (follower.machine.isPaused ? leader : follower) });
+    void deployment.freeze(follower, 5_000);
     await deployment.sleep(3_000);
     const writes = await Promise.allSettled(clients.map((client) => client.put('key', '')));
     expect(writes.filter(({ status }) => status === 'rejected')).toEqual([]);

@@ -74,6 +74,8 @@ export class Endpoint implements Peer {
   /** Set if the last attempt failed quickly, which shows that the machine answers. */
   #wasRefused = false;
   #redial: Timer | undefined;
+  /** Result of the redial. It waits while calls on the present connection may still be answered. */
+  #standby: Connection | undefined;
   #retryTimer: Timer | undefined;
   #connectTimer: Timer | undefined;
 
@@ -255,6 +257,7 @@ export class Endpoint implements Peer {
   onPong(isAlive: boolean): void {
     if (this.#isRetired && !isAlive) this.close();
     else if (isAlive || this.state !== 'ready') this.#listener.onSuspicion();
+    else if (this.#standby?.state === 'ready') this.#adopt(this.#standby);
     else {
       this.#startRedial();
       this.#replace('no answer to a ping');
@@ -297,11 +300,12 @@ export class Endpoint implements Peer {
     if (this.hasChoice || this.#isRetired) return;
     this.#redial ??= redial(this.#runtime, {
       connectMs: this.#connectMs,
-      mostMs: connectTimeoutMs,
       open: () => this.#transport(this.address),
       onEnd: (connection) => {
         this.#redial = undefined;
-        if (connection !== undefined) this.#adopt(connection);
+        this.#standby?.close();
+        this.#standby = connection;
+        if (connection !== undefined && (this.state !== 'ready' || !this.#liveness.isAwaiting)) this.#adopt(connection);
       },
     });
   }
@@ -309,10 +313,13 @@ export class Endpoint implements Peer {
   #endRedial(): void {
     this.#redial?.cancel();
     this.#redial = undefined;
+    this.#standby?.close();
+    this.#standby = undefined;
   }
 
   /** Takes a connection that is ready in place of the present one. */
   #adopt(connection: Connection): void {
+    this.#standby = undefined;
     if (this.state === 'ready') this.#replace('no answer to a ping');
     // A subscriber to the status may have closed the client.
     if (this.#isClosed) {

@@ -95,6 +95,11 @@ export class Liveness {
     return this.#inFlight === 0;
   }
 
+  /** Whether a call waits for its response. */
+  get isAwaiting(): boolean {
+    return this.#awaiting > 0;
+  }
+
   /** Whether a ping is unanswered. */
   get isPinging(): boolean {
     return this.#isPinging;

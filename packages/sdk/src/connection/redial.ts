@@ -1,14 +1,15 @@
 import { type Connection, patientTimer, type Runtime, type Timer } from '@conclave/wire';
 
-/** Least limit of the first attempt, and the factor for each further one. */
-const leastMs = 250;
-const growth = 1.5;
+/** Least limit of an attempt. */
+const leastMs = 100;
+/** Mean pause after an attempt. A server that resumes then finds only a part of its clients in a handshake. */
+const pauseMs = 250;
+/** Number of attempts that fit into the time that a lease with the default TTL has left. */
+const attemptsMax = 8;
 
 interface RedialOptions {
   /** Duration of the last handshake. */
   readonly connectMs: number;
-  /** Limit of an ordinary attempt. The short ones end when they have grown to it. */
-  readonly mostMs: number;
   open(): Connection;
   /** Called with a connection on which a member has answered, or without one when the attempts end. */
   onEnd(connection?: Connection): void;
@@ -18,7 +19,9 @@ interface RedialOptions {
  * Makes short attempts to connect to a silent address, because a load balancer may choose the silent member again. They run beside the
  * present connection or attempt. If the address is a server that has paused, a crowd that had dropped those would lose its leases.
  */
-export function redial(runtime: Runtime, { connectMs, mostMs, open, onEnd }: RedialOptions): Timer {
+export function redial(runtime: Runtime, { connectMs, open, onEnd }: RedialOptions): Timer {
+  const limitMs = Math.ceil(Math.max(leastMs, 2 * connectMs));
+  let attempts = 0;
   let current: Connection | undefined;
   let timer: Timer | undefined;
 
@@ -31,29 +34,30 @@ export function redial(runtime: Runtime, { connectMs, mostMs, open, onEnd }: Red
     current?.close();
     current = undefined;
   };
-  const attempt = (limitMs: number): void => {
+  const next = (): void => {
     cancel();
-    if (limitMs >= mostMs) {
-      onEnd();
-      return;
-    }
+    if (++attempts < attemptsMax) after(Math.ceil(pauseMs * (0.5 + runtime.random())), attempt);
+    else onEnd();
+  };
+  const attempt = (): void => {
     const connection = open();
-    const next = (): void => attempt(Math.ceil(growth * limitMs));
     const onPong = (isAlive: boolean): void => {
-      // A server that has just resumed gets a moment to answer on the present connection, which may carry writes.
-      if (isAlive && connection === current) after(leastMs, () => (connection.state === 'ready' ? onEnd(connection) : next()));
+      if (!isAlive || connection !== current) return;
+      timer?.cancel();
+      current = undefined;
+      onEnd(connection);
     };
     current = connection;
     after(limitMs, next);
     const unsubscribe = connection.onState((state) => {
       if (state !== 'ready') return;
       unsubscribe();
-      after(limitMs, next);
+      after(limitMs + pauseMs, next);
       // An HTTP/2 proxy completes the handshake whatever has become of the member.
-      connection.ping(limitMs, onPong);
+      connection.ping(limitMs + pauseMs, onPong);
     });
     connection.connect();
   };
-  timer = runtime.timer(0, () => attempt(Math.ceil(Math.max(leastMs, 2 * connectMs))), { background: true });
+  timer = runtime.timer(0, attempt, { background: true });
   return { cancel };
 }
