@@ -71,6 +71,16 @@ test.each(Object.entries(faults))('a kill succeeds with one entry if its member 
   expect(await f.store.run(f.state())).toBe('killed');
 });
 
+test('a large change is not copied while it is under way', async () => {
+  await using f = await followers();
+  f.strike(1, (member) => {
+    f.store.pause(member);
+    f.store.runtime.timer(1_500, () => f.store.resume(member));
+  });
+  await f.store.run(f.ours.flags.set('shop', 'b', { state: 'ENABLED', variants: { text: 'x'.repeat(40_000) }, defaultVariant: 'text' }));
+  expect(f.sent()).toBe(1);
+});
+
 test('a kill is sent once to a healthy store', async () => {
   await using f = await followers();
   await f.store.run(f.ours.flags.kill('shop', 'a'));

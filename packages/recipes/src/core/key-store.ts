@@ -54,6 +54,8 @@ export interface KeyStore {
 const groupSize = 64;
 /** Number of times that a write with a receipt is repeated after its response was lost: once for each other member of three. */
 const repeatsMax = 2;
+/** Length above which a write is not copied while it is under way. A slow upload looks lost, and copies would take its bandwidth. */
+const copiedLengthMax = 32 * 1024;
 
 export function etcdStore(client: Namespace): KeyStore {
   return {
@@ -79,12 +81,13 @@ export function etcdStore(client: Namespace): KeyStore {
         const { succeeded, revision } = await change.commit(options);
         return succeeded ? revision : undefined;
       }
+      const length = [...writes].reduce((sum, [name, value = '']) => sum + name.length + value.length, 0);
       let repeats = 0;
       const send = async (rest: RequestOptions, attempt: number): Promise<bigint | undefined> => {
         repeats = attempt;
         if (attempt > 0) onCopy?.();
         const copyable = { ...rest, onCopy: () => onCopy?.() };
-        const result = await change.else(get(receipt)).commit(copyable);
+        const result = await change.else(get(receipt)).commit(length > copiedLengthMax ? rest : copyable);
         return result.succeeded ? result.revision : result[0]?.createRevision;
       };
       const isLost = (error: unknown): boolean => isRetryable(error) && error.outcome === 'unknown' && error.code !== 'deadline-exceeded';
