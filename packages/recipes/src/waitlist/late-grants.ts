@@ -1,7 +1,7 @@
 import { isConclaveError, type Namespace, onAbort } from '@conclave/sdk';
 
-/** Longest answer time that distance explains. It leaves room for twice the load within the default deadline. */
-const promptMs = 1_000;
+/** Longest answer time that leaves room for twice the load within the default deadline. */
+const promptMs = 2_500;
 
 /** Returns whether a request has passed its deadline, in the client or in the server. The store may still have to apply it. */
 export function isLate(error: unknown): boolean {
