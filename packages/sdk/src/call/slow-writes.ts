@@ -66,11 +66,6 @@ export class SlowWrites {
     return farLonger * this.#presentMs;
   }
 
-  /** Whether a write is overdue, or the last one took far longer than usual. */
-  get isStoreSlow(): boolean {
-    return this.#waiting.size > 0 || this.#lastMs > this.#quickMs;
-  }
-
   /** Takes the duration of a write that was answered. */
   measure(tookMs: number): void {
     // A single slow write, as in an election, does not count.

@@ -97,8 +97,7 @@ export class IdleLeases {
   }
 
   async #grantSpare(demand: Demand): Promise<void> {
-    const { slowWrites, balancer } = this.#engine;
-    if (demand.isGranting || demand.spare !== undefined || slowWrites.isStoreSlow || balancer.recovery.isUnderWay) return;
+    if (demand.isGranting || demand.spare !== undefined || this.#engine.balancer.recovery.isUnderWay) return;
     demand.isGranting = true;
     // Without a spare, the next lock makes its own grant, and reports the cause.
     const lease = await this.#grant(demand.ttlSeconds).catch(() => undefined);
