@@ -17,7 +17,7 @@ export const exceptions: readonly Exception[] = [
   {
     than: '0.4.0',
     cells: /far view/,
-    bounds: { 'requests a minute at rest': 0 },
+    bounds: { 'requests a minute at rest': 270 },
     reason: 'That release confirmed a far view too seldom to keep it synced. 0.3.0 sent as many requests.',
   },
   {
