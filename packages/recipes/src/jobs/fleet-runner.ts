@@ -11,6 +11,7 @@ import { JobCopy } from './job-copy.ts';
 import { JobStore, type Reading, unchanged } from './job-store.ts';
 import { type JobKeys, keysOf } from './layout.ts';
 import type { LocalJob } from './local-job.ts';
+import { isSamePattern, PatternHistory } from './pattern-history.ts';
 import { Planner } from './planner.ts';
 import { busyMs, Precedence } from './precedence.ts';
 import { isoOf, type JobRun } from './run.ts';
@@ -31,6 +32,9 @@ const startMs = 2_000;
 const rewatchMs = 1_000;
 /** Shortest TTL of the mark of a process. A short `ttlSeconds` is meant for the lock of a run, and would cost renewals all day. */
 const markTtlSecondsMin = 10;
+/** Shortest times for which a process leaves an older and a newer pattern in the definition. It waits up to twice as long. */
+const olderPatternMs = 500;
+const newerPatternMs = 60_000;
 
 /** Wait for another process to start a run that is due. */
 interface Wait {
@@ -77,6 +81,8 @@ export class FleetRunner implements Runner {
   #cancelCheck: (() => void) | undefined;
   #cancelOverdue: (() => void) | undefined;
   #cancelSilence: (() => void) | undefined;
+  /** Set while the definition has another pattern, with the revision of that definition. */
+  #restoring: { readonly revision: bigint | undefined; cancel(): void } | undefined;
 
   constructor(job: LocalJob) {
     const { client, name, pattern, timetable, settings } = job;
@@ -84,6 +90,7 @@ export class FleetRunner implements Runner {
     const finite = (limit: number | undefined): number | null => (Number.isFinite(limit) ? (limit as number) : null);
     const limits = { maxAttempts: finite(settings.maxAttempts), timeLimitMs: finite(settings.timeLimitMs) };
     const definition = { pattern, timezone, missed, overlap, retries, ...limits, since: isoOf(client.runtime.wall()) };
+    const history = new PatternHistory(definition, timetable);
     this.#job = job;
     this.state = job.lifetime.state(initialState, { isRunning: false });
     this.#keys = keysOf(name);
@@ -94,11 +101,12 @@ export class FleetRunner implements Runner {
       keys: this.#keys,
       timetable,
       definition,
+      history,
       hasMark: () => !this.#presence.isRefused,
       rank: () => this.#precedence.rank,
     });
     this.#copy = new JobCopy(this.#keys, this.#store.watchesSlots);
-    this.#planner = new Planner(job, () => void this.#refresh());
+    this.#planner = new Planner(job, history, () => void this.#refresh());
     this.#precedence = new Precedence({
       job,
       keys: this.#keys,
@@ -196,7 +204,8 @@ export class FleetRunner implements Runner {
         const ownChanges = this.#ownChanges;
         const wasOpen = this.#isOpen;
         const reading = await this.#copy.replace(() => (wasOpen ? this.#store.read({ signal }) : this.#open(undefined)));
-        if (wasOpen) await this.#store.restoreDefinition(reading, { signal });
+        // A job that was removed while it runs must stay visible, so that it can be paused.
+        if (wasOpen && !reading.kvs.has(this.#keys.definition)) await this.#store.restoreDefinition(reading, { signal });
         if (ownChanges === this.#ownChanges) this.#onRead(reading);
       } catch (error) {
         this.#isSynced = false;
@@ -271,12 +280,35 @@ export class FleetRunner implements Runner {
       if (isOutrun || this.#wait?.progress !== progressOf(this.#stored, this.#keys)) this.#endWait();
       this.#precedence.update(this.#stored, this.next);
       if (this.#working === undefined && this.#stored.holder === undefined) this.#startIfDue(isFresh);
+      this.#restorePatternLater();
       if (this.#isOver()) {
         this.#unwatch();
         void this.#presence.stop();
       }
     }
     this.#updateState();
+  }
+
+  /** Keeps the newest pattern that still has a process in the definition, because the next start finds the missed times by it. */
+  #restorePatternLater(): void {
+    const { client, name, lifetime } = this.#job;
+    const { runtime } = client;
+    const stored = this.#stored;
+    const revision = stored.kvs.get(this.#keys.definition)?.modRevision;
+    if (this.#restoring?.revision === revision) return;
+    this.#restoring?.cancel();
+    this.#restoring = undefined;
+    const own = this.#store.definitionIn(stored);
+    if (stored.definition === undefined || isSamePattern(stored.definition, own)) return;
+    const restore = (): void => {
+      if (this.#isOver()) return;
+      this.#store.restoreDefinition(stored, { signal: lifetime.signal }).catch((err: unknown) => {
+        if (this.#restoring?.revision === revision) this.#restoring = undefined;
+        if (!lifetime.isClosing) runtime.log.warn({ err, schedule: name }, 'the pattern of a schedule could not be stored; retrying');
+      });
+    };
+    const waitMs = stored.definition.since < own.since ? olderPatternMs : newerPatternMs;
+    this.#restoring = { revision, cancel: later(runtime, waitMs * (1 + runtime.random()), restore, { background: true }) };
   }
 
   /** Returns whether the last time has passed and nothing is left to do. The schedule then no longer keeps the process alive. */
@@ -480,6 +512,7 @@ export class FleetRunner implements Runner {
   #onClose(): void {
     void this.#presence.stop();
     this.#cancelCheck?.();
+    this.#restoring?.cancel();
     this.#endWait();
     this.#cancelOverdue?.();
     this.#unwatch();

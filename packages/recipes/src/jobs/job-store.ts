@@ -20,6 +20,7 @@ import {
 import { recipeError } from '../core/errors.ts';
 import type { Problem } from '../core/operations/listing.ts';
 import type { JobKeys } from './layout.ts';
+import { isSamePattern, type PatternHistory } from './pattern-history.ts';
 import { briefRun, type JobRun, runsMax, storedRun } from './run.ts';
 import { addRun, emptyRecord, type RunRecord, writeRecord } from './run-record.ts';
 import { type JobDefinition, type StoredJob, slotsOf, storedJob } from './stored-job.ts';
@@ -31,6 +32,7 @@ export interface JobStoreInit {
   readonly timetable: Timetable;
   /** Definition of this process. */
   readonly definition: JobDefinition;
+  readonly history: PatternHistory;
   /** Returns whether this process marks its presence in the store. */
   hasMark(): boolean;
   /** Returns the `rank` of the job in this process. */
@@ -81,8 +83,7 @@ export class JobStore {
   /** Returns the definition of this process, with the time from which its pattern has applied in the fleet. */
   definitionIn({ definition: stored }: StoredJob): JobDefinition {
     const { definition } = this.#init;
-    const isSame = stored?.pattern === definition.pattern && stored.timezone === definition.timezone;
-    return isSame ? { ...definition, since: stored.since } : definition;
+    return stored !== undefined && isSamePattern(stored, definition) ? { ...definition, since: stored.since } : definition;
   }
 
   /** Finds out which keys the user may use, and reads them. @throws ConclaveError `permission-denied`, `no-space`, … */
@@ -239,10 +240,10 @@ export class JobStore {
     return { ...job, revision, problems };
   }
 
-  /** Stores the definition again if it was removed, so that the job stays visible and can be paused. */
+  /** Stores the definition of this process again, unless its key has changed since the reading. */
   async restoreDefinition(job: StoredJob, options: RequestOptions): Promise<void> {
-    const { client, keys } = this.#init;
-    const writes = job.kvs.has(keys.definition) ? [] : this.#definitionWrites(job);
+    const { client } = this.#init;
+    const writes = this.#definitionWrites(job);
     if (writes.length > 0)
       await client
         .txn()
@@ -254,10 +255,11 @@ export class JobStore {
     const definition = this.definitionIn(job);
     if (this.limitedBy !== undefined || isDeepStrictEqual(definition, job.definition)) return [];
     const name = this.#init.keys.definition;
+    const { former } = this.#init.history;
     return [
       txn()
         .if(unchanged(job, name))
-        .then(put(name, JSON.stringify(definition))),
+        .then(put(name, JSON.stringify(former.length === 0 ? definition : { ...definition, former }))),
     ];
   }
 

@@ -1,6 +1,7 @@
 import { invalidArgument } from '../core/errors.ts';
 import { later } from '../core/time.ts';
 import type { LocalJob } from './local-job.ts';
+import type { PatternHistory } from './pattern-history.ts';
 import { isoOf, type JobRun } from './run.ts';
 import { doneOf, emptyRecord, lastOf, type RunRecord } from './run-record.ts';
 import type { StoredJob } from './stored-job.ts';
@@ -25,6 +26,7 @@ const skewWarnedMs = 10_000;
 /** Decides from the clock and the stored keys which run comes next. Warns of times that are left out. */
 export class Planner {
   readonly #job: LocalJob;
+  readonly #history: PatternHistory;
   /** Asks for a read of the keys, and a new decision. */
   readonly #wake: () => void;
   /** Time at which this process last read its clock. */
@@ -44,8 +46,9 @@ export class Planner {
   /** Kept because it is needed for each event, and a pattern is slow to evaluate. */
   #nextGap: { readonly after: number; readonly ms: number } | undefined;
 
-  constructor(job: LocalJob, wake: () => void) {
+  constructor(job: LocalJob, history: PatternHistory, wake: () => void) {
     this.#job = job;
+    this.#history = history;
     this.#wake = wake;
     this.#clockReadAt = job.client.runtime.wall();
     this.#quietUntil = this.#clockReadAt;
@@ -89,11 +92,13 @@ export class Planner {
         throw invalidArgument(`the schedule "${name}" never runs: its last time has passed`);
       return;
     }
-    const latest = timetable.latest(lastOf(record), this.#quietUntil);
-    if (latest === undefined) return;
+    this.#history.start(stored, this.#quietUntil);
+    const missed = this.#history.latest(lastOf(record), this.#quietUntil);
+    if (missed === undefined) return;
+    const { time: latest, gapMs } = missed;
     if (settings.missed !== 'skip') this.#due ??= latest;
     const isIntended = settings.hasMissed || pause !== undefined || latest <= resumedAt || this.#cameDuringRun(stored, latest);
-    if (isIntended || this.#periodAfter(latest) < rarePeriodMs) return;
+    if (isIntended || gapMs < rarePeriodMs) return;
     const text = "skips a run, because no process was running. Set missed: 'last' to make up for such a run, or 'skip' to accept it";
     this.#job.warn('CONCLAVE_JOB_SKIPPED', text, `it was due at ${isoOf(latest)}`);
   }
@@ -137,7 +142,7 @@ export class Planner {
   noteStart({ record }: StoredJob, { dueAt, request, earlier }: Plan): boolean {
     if (request !== null) return false;
     const time = Date.parse(dueAt);
-    const expected = record && this.#job.timetable.after(lastOf(record));
+    const expected = record && this.#history.after(lastOf(record));
     if (earlier === undefined) this.#skips = (expected ?? time) < time ? this.#skips + 1 : 0;
     if (time === this.#due) this.#handled = time;
     return time !== this.#due;
@@ -169,7 +174,8 @@ export class Planner {
     }
     if (isDone || (last > due && !this.#isAbandoned(record, due))) return undefined;
     const before = done.findLast(([, to]) => to < due)?.[1] ?? Math.min(record.since, due - 1);
-    if (settings.missed === 'all') return timetable.after(before);
+    // A clock that was set back can make a time due that lies before the change of the pattern.
+    if (settings.missed === 'all') return Math.min(due, this.#history.after(before) ?? due);
     if (this.#cameDuringRun(stored, due)) {
       this.#handled = due;
       this.#quietUntil = due;

@@ -22,6 +22,12 @@ export interface JobDefinition {
   readonly since: string;
 }
 
+/** Pattern that a job had after `from` and up to `to`, in milliseconds since 1970. */
+export interface FormerPattern extends Pick<JobDefinition, 'pattern' | 'timezone'> {
+  readonly from: number;
+  readonly to: number;
+}
+
 /** Request that no process has taken yet. */
 export interface WaitingRequest extends JobRequest {
   /** Time that the body will receive; null for the time of the request. */
@@ -37,6 +43,8 @@ export interface StoredJob {
   /** Set if the record has the format of a later release. */
   readonly formatError: Error | undefined;
   readonly definition: JobDefinition | undefined;
+  /** Patterns before that of the definition, oldest first. */
+  readonly former: readonly FormerPattern[];
   /** Scheduled runs, newest first. */
   readonly scheduled: readonly JobRun[];
   /** Keys of the scheduled runs that have one, by their `dueAt`. */
@@ -75,6 +83,7 @@ export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Pro
       .sort(newestFirst);
 
   const { record, formatError } = recordIn(kvs.get(keys.record), problems);
+  const defined = parse(keys.definition, (json) => ({ definition: readDefinition(json), former: readFormer(json) }));
   const manual = runsUnder(keys.manual);
   const scheduled = runsUnder(keys.scheduled);
   const resumedAt = parse(keys.resumed, orderIn)?.at ?? undefined;
@@ -100,7 +109,8 @@ export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Pro
     kvs,
     record,
     formatError,
-    definition: parse(keys.definition, readDefinition),
+    definition: defined?.definition,
+    former: defined?.former ?? [],
     ...scheduledRuns(record, scheduled),
     manual: manual.map(({ run }) => run),
     isManualLast: (manual[0]?.modRevision ?? 0n) > (kvs.get(keys.record)?.modRevision ?? 0n),
@@ -169,14 +179,26 @@ function countsAfter({ attempt, failures, handovers, earlierAttempts }: JobRun):
   return { attempt: attempt + 1, failures, handovers, earlierAttempts };
 }
 
-function readDefinition(json: unknown): JobDefinition {
-  const { pattern, timezone, missed, overlap, retries, maxAttempts, timeLimitMs, since } = Object(json) as Record<string, unknown>;
+function readPattern(json: unknown): Pick<JobDefinition, 'pattern' | 'timezone'> {
+  const { pattern, timezone } = Object(json) as Record<string, unknown>;
   if (typeof pattern !== 'string' || typeof timezone !== 'string' || pattern.length + timezone.length > patternCharactersMax)
     throw new TypeError(`the definition of a schedule needs a pattern and a timezone, of up to ${patternCharactersMax} characters`);
+  return { pattern, timezone };
+}
+
+function readFormer(json: unknown): FormerPattern[] {
+  const { former = [] } = Object(json) as Record<string, unknown>;
+  const isTime = (given: unknown): boolean => typeof given === 'number' && new Date(given).getTime() >= 0;
+  if (!Array.isArray(former) || !former.every((one) => isTime(one?.from) && isTime(one.to)))
+    throw new TypeError('each former pattern of a schedule needs the times from and to');
+  return former.map((one) => ({ ...readPattern(one), from: one.from, to: one.to }));
+}
+
+function readDefinition(json: unknown): JobDefinition {
+  const { missed, overlap, retries, maxAttempts, timeLimitMs, since } = Object(json) as Record<string, unknown>;
   const numberIn = (given: unknown): number | null => (Number.isFinite(given) && (given as number) > 0 ? (given as number) : null);
   return {
-    pattern,
-    timezone,
+    ...readPattern(json),
     missed: missed === 'last' || missed === 'all' ? missed : 'skip',
     overlap: overlap === 'skip' ? overlap : 'wait',
     retries: numberIn(retries) ?? 0,

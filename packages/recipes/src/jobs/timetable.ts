@@ -18,22 +18,24 @@ export function toPattern(given: string | Date): string {
 
 /** Times of a cron pattern or a date, in milliseconds since 1970. */
 export class Timetable {
+  readonly #library: typeof Cron;
   readonly #cron: Cron;
   /** Latest answers of `after`, each valid from `from` until `next`. The library is slow because of the time zone. */
   #answers: readonly { readonly from: number; readonly next: number | undefined }[] = [];
 
-  private constructor(cron: Cron) {
-    this.#cron = cron;
+  private constructor(library: typeof Cron, pattern: string, timezone: string) {
+    this.#library = library;
+    // `sloppyRanges` allows `0/5`, as most cron implementations do.
+    this.#cron = new library(pattern, { timezone, paused: true, sloppyRanges: true });
   }
 
   /** @throws ConclaveError `invalid-argument` for an invalid pattern or time zone, and for a pattern without any time */
   static async load(pattern: string, timezone: string, runtime: Namespace['runtime']): Promise<Timetable> {
-    const { Cron: Pattern } = await holdingTime(runtime, import('croner'));
+    const { Cron: library } = await holdingTime(runtime, import('croner'));
     let timetable: Timetable;
     let first: number | undefined;
     try {
-      // `sloppyRanges` allows `0/5`, as most cron implementations do.
-      timetable = new Timetable(new Pattern(pattern, { timezone, paused: true, sloppyRanges: true }));
+      timetable = new Timetable(library, pattern, timezone);
       first = timetable.after(0);
     } catch (cause) {
       throw invalidArgument(`"${pattern}" is not a valid schedule in the time zone ${timezone}: ${describeError(cause)}`);
@@ -43,6 +45,17 @@ export class Timetable {
     if (day !== undefined && new Date(day).toJSON()?.startsWith(day) !== true) throw invalidArgument(`the day ${day} does not exist`);
     if (first === undefined) throw invalidArgument(`the schedule "${pattern}" never runs`);
     return timetable;
+  }
+
+  /** Returns the timetable of a stored pattern; undefined if the pattern or the time zone is invalid. */
+  withPattern(pattern: string, timezone: string): Timetable | undefined {
+    try {
+      const timetable = new Timetable(this.#library, pattern, timezone);
+      return timetable.after(0) === undefined ? undefined : timetable;
+    } catch {
+      // A damaged definition must not keep the process that replaces it from starting.
+      return undefined;
+    }
   }
 
   /** Returns the first time after `time`; undefined if there is none. */

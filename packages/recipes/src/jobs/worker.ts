@@ -3,6 +3,7 @@ import { later } from '../core/time.ts';
 import type { Lock } from '../lock/lock.ts';
 import type { JobStore, Reading, RunWrite } from './job-store.ts';
 import type { LocalJob } from './local-job.ts';
+import { isSamePattern } from './pattern-history.ts';
 import type { Plan, Planner } from './planner.ts';
 import { givenUp, hasAttemptsLeft, type JobRun } from './run.ts';
 import { retryWhileHeld } from './under-lock.ts';
@@ -73,7 +74,7 @@ export class Worker {
     if (begunAt === undefined) return true;
     this.#init.onBegun(held.token);
     const other = stored.definition;
-    if (plan.request === null && other !== undefined && (other.pattern !== job.pattern || other.timezone !== job.settings.timezone)) {
+    if (plan.request === null && other !== undefined && !isSamePattern(other, store.definitionIn(stored))) {
       const text = 'has another pattern or time zone in another process, and runs at the times of both: give all processes the same';
       job.warn('CONCLAVE_JOB_PATTERN_DIFFERS', text, `the other is "${other.pattern}" in ${other.timezone}`);
     }

@@ -1,0 +1,115 @@
+import { type ScheduleOptions, schedule } from '@conclave/recipes';
+import { cluster } from '@conclave/testing';
+import { describe, expect, test } from 'vitest';
+
+const minute = 60_000;
+/** Virtual time begins here. */
+const start = Date.UTC(2000, 0, 1);
+const definitionKey = 'conclave/schedule/jobs/job/definition';
+
+/** Returns a fleet whose patterns name minutes of the hour. All times are minutes since the start. */
+async function fleet(missed: ScheduleOptions['missed']) {
+  const c = await cluster({ size: 1, heartbeatMs: 5_000, electionMs: 25_000 });
+  const ran: number[] = [];
+  const warnings: string[] = [];
+  const warn = ({ code }: { code?: string }): void => void (code && warnings.push(code));
+  const advanceTo = (at: number): Promise<void> => c.advance(start + at * minute - c.runtime.wall());
+  const join = async (at: number, minutes: string, options: ScheduleOptions = {}) => {
+    await advanceTo(at);
+    const client = await c.client({ log: { debug() {}, info() {}, warn, error: warn } });
+    const body = (_: unknown, dueAt: Date): void => void ran.push((dueAt.getTime() - start) / minute);
+    const job = await c.run(schedule(client, 'job', `${minutes} * * * *`, { missed, ttlSeconds: 60, ...options }, body));
+    return { client, job, crashAt: (end: number) => advanceTo(end).then(() => c.crash(client)) };
+  };
+  const live = async (from: number, to: number, minutes: string): Promise<void> => (await join(from, minutes)).crashAt(to);
+  return { c, ran, warnings, advanceTo, join, live, [Symbol.asyncDispose]: () => c.close() };
+}
+
+describe.each([undefined, 'last', 'all'] as const)('with missed: %s', (missed) => {
+  test('a new pattern does not apply to the past, in any process', async () => {
+    await using f = await fleet(missed);
+    await f.live(0.5, 1.5, '1');
+    await f.live(2.5, 2.6, '2');
+    await f.live(2.7, 2.8, '2');
+    await f.live(3.5, 4.5, '2-4');
+    expect(f.ran).toEqual([1, 4]);
+    expect(f.warnings).toEqual([]);
+  });
+
+  test('a new time zone does not apply to the past', async () => {
+    await using f = await fleet(missed);
+    await f.live(0.5, 1.5, '1,32');
+    await f.join(2.5, '1,32', { timezone: 'Asia/Kolkata' });
+    await f.advanceTo(3);
+    expect(f.ran).toEqual([1]);
+  });
+
+  test('a time that the old pattern has missed is made up, or causes a warning', async () => {
+    await using f = await fleet(missed);
+    await f.live(0.5, 0.6, '1');
+    await f.live(2.5, 3.5, '2,3');
+    expect(f.ran).toEqual(missed ? [1, 3] : [3]);
+    expect(f.warnings).toEqual(missed ? [] : ['CONCLAVE_JOB_SKIPPED']);
+  });
+});
+
+describe.each(['last', 'all'] as const)('with missed: %s', (missed) => {
+  test('missed times outlast a pause with several deploys', async () => {
+    await using f = await fleet(missed);
+    const old = await f.join(0.5, '1,2,5');
+    await f.c.run(old.job.pause());
+    await old.crashAt(0.6);
+    await f.live(3.5, 3.6, '3,4');
+    await f.live(6.5, 6.6, '6');
+    await f.c.run((await f.join(6.7, '6')).job.resume());
+    await f.advanceTo(7);
+    expect(f.ran).toEqual(missed === 'all' ? [1, 2, 4] : [4]);
+  });
+
+  test('old and new processes that start in turns run no past time', async () => {
+    await using f = await fleet(missed);
+    await f.join(0.5, '1,4');
+    for (const [at, minutes] of ['2,5', '1,4', '2,5', '1,4', '2,5'].entries()) await f.join(2.5 + at * 0.4, minutes);
+    await f.advanceTo(5.5);
+    expect(f.ran).toEqual([1, 4, 5]);
+  });
+
+  test('the new pattern decides what was missed, although an old process has made the last run', async () => {
+    await using f = await fleet(missed);
+    const old = await f.join(0.5, '*');
+    const next = await f.join(0.6, '3');
+    await old.crashAt(1.1);
+    await next.crashAt(1.2);
+    await f.live(4.5, 5, '3');
+    expect(f.ran).toEqual([1, 3]);
+  });
+
+  test('the old pattern decides what was missed once a canary is gone', async () => {
+    await using f = await fleet(missed);
+    const old = await f.join(0.5, '4');
+    await f.live(0.6, 0.7, '*');
+    await old.crashAt(3);
+    await f.live(5.5, 6, '4');
+    expect(f.ran).toEqual([4]);
+  });
+});
+
+test.each([
+  ['one pattern', '30', 1],
+  ['two patterns', '40', 12],
+])('six processes with %s rarely write the definition', async (_, minutes, writesMax) => {
+  await using f = await fleet('last');
+  const { client } = await f.join(0.1, '30');
+  for (const at of [2, 3, 4, 5, 6]) await f.join(at / 10, at > 3 ? minutes : '30');
+  await f.advanceTo(5.5);
+  expect((await f.c.run(client.get(definitionKey)))?.version).toBeLessThanOrEqual(writesMax);
+});
+
+test.each([{ pattern: 'often' }, { timezone: 'Nowhere' }, { former: [null] }])('a job runs after a definition with %j', async (damage) => {
+  await using f = await fleet('all');
+  await f.live(0.5, 0.6, '1');
+  const damaged = JSON.stringify({ pattern: '1 * * * *', timezone: 'UTC', since: new Date(start), ...damage });
+  await f.c.run((await f.c.client()).put(definitionKey, damaged));
+  await f.live(1.5, 2.5, '2');
+  expect(f.ran).toEqual([2]);
+});

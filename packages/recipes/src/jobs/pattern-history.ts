@@ -1,0 +1,74 @@
+import { lastOf } from './run-record.ts';
+import type { FormerPattern, JobDefinition, StoredJob } from './stored-job.ts';
+import type { Timetable } from './timetable.ts';
+
+type Pattern = Pick<JobDefinition, 'pattern' | 'timezone'>;
+
+interface Period extends Pick<FormerPattern, 'from' | 'to'> {
+  /** Undefined for an invalid pattern, which has no times. */
+  readonly timetable: Timetable | undefined;
+}
+
+/** Limits the size of the definition, if a job that does not run gets another pattern at each start. */
+const formerMax = 20;
+
+export function isSamePattern(one: Pattern, other: Pattern): boolean {
+  return one.pattern === other.pattern && one.timezone === other.timezone;
+}
+
+/** Scheduled times of a job since its last run, each by the pattern that applied then. */
+export class PatternHistory {
+  readonly #own: Pattern;
+  readonly #timetable: Timetable;
+  #former: readonly (FormerPattern & Period)[] = [];
+
+  constructor(own: Pattern, timetable: Timetable) {
+    this.#own = own;
+    this.#timetable = timetable;
+  }
+
+  /** Patterns before that of this process, oldest first. */
+  get former(): FormerPattern[] {
+    return this.#former.map(({ pattern, timezone, from, to }) => ({ pattern, timezone, from, to }));
+  }
+
+  /** Takes the former patterns from the keys. If the stored pattern is another one, it ends at the start of this process. */
+  start({ record, definition, former }: StoredJob, startedAt: number): void {
+    if (record === undefined || definition === undefined) return;
+    const last = lastOf(record);
+    const replaced = isSamePattern(definition, this.#own) ? [] : [{ ...definition, from: former.at(-1)?.to ?? last, to: startedAt }];
+    const periods = [...former, ...replaced]
+      .map((one) => ({ ...one, to: Math.min(one.to, startedAt) }))
+      .filter(({ to }) => to > last)
+      .map((one) => ({ ...one, timetable: this.#timetable.withPattern(one.pattern, one.timezone) }));
+    // The newest period stays even without a missed time, because the own pattern begins at its end.
+    this.#former = periods.filter((one) => one === periods.at(-1) || firstIn(one, last) !== undefined).slice(-formerMax);
+  }
+
+  /** Returns the first time after `time`; undefined if there is none. */
+  after(time: number): number | undefined {
+    for (const period of this.#periods) {
+      const first = firstIn(period, time);
+      if (first !== undefined) return first;
+    }
+    return undefined;
+  }
+
+  /** Returns the latest time after `from` and up to `to`, and its distance from the next time of its pattern. */
+  latest(from: number, to: number): { readonly time: number; readonly gapMs: number } | undefined {
+    for (const { timetable, ...period } of this.#periods.reverse()) {
+      const time = timetable?.latest(Math.max(from, period.from), Math.min(to, period.to));
+      if (time !== undefined) return { time, gapMs: (timetable?.after(time) ?? Number.POSITIVE_INFINITY) - time };
+    }
+    return undefined;
+  }
+
+  get #periods(): Period[] {
+    return [...this.#former, { timetable: this.#timetable, from: this.#former.at(-1)?.to ?? 0, to: Number.POSITIVE_INFINITY }];
+  }
+}
+
+function firstIn({ timetable, from, to }: Period, after: number): number | undefined {
+  const first = after < to ? timetable?.after(Math.max(from, after)) : undefined;
+  return first !== undefined && first <= to ? first : undefined;
+}
