@@ -142,8 +142,11 @@ export class Balancer {
     if (far.some((one) => one.ejectedUntil <= now && !isFailing(one, now))) {
       if (isNear(backend) || ejected.filter((one) => !isNear(one)).length < ejectionsMax(far)) return true;
     } else {
-      // The other zones fail too, so the limit applies to all again.
-      for (const one of ejected.filter(isNear).slice(0, ejected.length - ejectionsMax(callable))) {
+      // The other zones fail too, so the limit applies to all again. A near instance that returns would get all calls, so the far
+      // ones return if the limit has room for the whole zone. An instance that was ejected before this outage returns last.
+      const hasRoom = callable.length - far.length <= ejectionsMax(callable);
+      const returning = ejected.filter((one) => isNear(one) !== hasRoom).sort((one, other) => other.failedAt - one.failedAt);
+      for (const one of returning.slice(0, ejected.length - ejectionsMax(callable))) {
         one.ejectedUntil = now;
         one.ejections = 0;
         this.#logChange(one);

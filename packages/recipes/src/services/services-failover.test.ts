@@ -34,6 +34,21 @@ describe.each([
 });
 
 test.each([
+  ['aaabbbccc', 4],
+  ['aabbcc', 3],
+  ['abbbb', 2],
+  ['aabb', 2],
+  ['aaaaaab', 2],
+  ['aaaaaabbbb', 3],
+])('after all instances in the zones %s have failed briefly, calls spread over %i', async (zones, count) => {
+  await using c = await cluster({ size: 1 });
+  const fixed = zones.split('').map((zone, at) => ({ address: `host-${at}:80`, zone }));
+  const cart = await discover(await c.client(), 'cart', { fixed, zone: 'a' });
+  for (let at = 0; at < 40; at++) cart.pick().done(new Error('no database'));
+  expect(new Set(Array.from({ length: 100 }, () => cart.pick().address)).size).toBe(count);
+});
+
+test.each([
   ['draining', 2],
   ['up', 6],
 ])('a caller that misses the removal of four of six instances that were %s keeps %i', async (state, count) => {
