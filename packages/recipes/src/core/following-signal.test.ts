@@ -1,4 +1,4 @@
-import { config, discover, flags } from '@conclave/recipes';
+import { config, discover, flags, register } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
 import { expect, test } from 'vitest';
 import { z } from 'zod';
@@ -10,6 +10,8 @@ test.each<[string, (client: Client, signal: AbortSignal) => Promise<{ close(): P
   ['flags', (client, signal) => flags(client, 'shop', { signal })],
   ['config', (client, signal) => config(client, 'cart', { schema: z.object({}), signal })],
   ['discover', (client, signal) => discover(client, 'cart', { signal })],
+  ['register', (client, signal) => register(client, 'cart', { address: 'cart.test:80', signal })],
+  ['a lazy register', (client, signal) => register(client, 'cart', { address: 'cart.test:80', lazy: true, signal })],
 ])('%s warns of its signal only if a timeout ends it after the start', async (_, open) => {
   await using n = await notedCluster();
   const shutdown = new AbortController();

@@ -89,6 +89,7 @@ export class Registration implements AsyncDisposable {
   readonly #life = new Lifetime('the registration', () => this.#leave());
   /** Values that the program has declared. */
   #values: InstanceValues;
+  #hasStarted = false;
   #isClientClosed = false;
   #drain: Promise<void> | undefined;
 
@@ -130,7 +131,13 @@ export class Registration implements AsyncDisposable {
       void this[Symbol.asyncDispose]();
     };
     const onSignal = (): void => {
-      if (!this.#life.isClosing) void this[Symbol.asyncDispose]();
+      if (this.#life.isClosing) return;
+      if (this.#hasStarted && session !== undefined && signal?.reason?.name === 'TimeoutError')
+        this.#warn(
+          { code: 'CONCLAVE_SIGNAL_TIMED_OUT' },
+          'leaves the service, because its signal has timed out: to limit only the start, use timeoutMs instead of signal',
+        );
+      void this[Symbol.asyncDispose]();
     };
     this.#life.defer(beforeClose(client, onClientClose));
     if (signal?.aborted === true) onSignal();
@@ -243,6 +250,7 @@ export class Registration implements AsyncDisposable {
       if (isLazy) placed.catch(() => undefined);
       else await placed;
       this.#entry.isAwaited = false;
+      this.#hasStarted = true;
       if (!this.#life.signal.aborted) this.#startChecks(this.#values.address);
       this.#publish();
     } catch (cause) {
