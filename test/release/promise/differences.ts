@@ -162,11 +162,18 @@ const ofSlowDisksIn040: readonly Difference[] = ['leader', 'follower'].flatMap((
   },
 ]);
 
+const ofFailedLeaderIn050: Difference = {
+  file: 'packages/recipes/src/election/lead-errors.test.ts',
+  test: 'a rejected lead counts as absent until a clean end: a close',
+  wrong: 'A leader that failed at each start and closed its client counted as stopped on purpose, so the doctor missed that nobody led.',
+};
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differences: ByVersion<Difference> = {
   '0.2.0': [...correctedIn030, ...correctedAfter030],
   '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
   '0.4.0': [...ofCopiesIn040, ...ofSlowDisksIn040],
+  '0.5.0': [ofFailedLeaderIn050],
 };
 
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */

@@ -28,27 +28,40 @@ describe('lead with onError', () => {
     expect(await n.keys()).toEqual([]);
   });
 
+  test('counts as absent if onError closes the client', async () => {
+    await using n = await notedCluster();
+    await n.store.run(lead(n.client, 'boss', { onError: () => n.client.close() }, () => n.client.get('mailbox').then(fails)));
+    await n.store.advance(15_000);
+    expect((await n.store.run(operations(n.other).leaders.list())).absent).toHaveLength(1);
+  });
+
   test('rejects if onError does', async () => {
     await using n = await notedCluster();
     await expect(n.store.run(lead(n.client, 'boss', { onError: fails }, fails))).rejects.toBe(failure);
   });
 });
 
-test.each(['an abort', 'a close', 'a crash'])('a rejected lead counts as absent until a clean end: %s', async (end) => {
-  await using n = await notedCluster();
-  const done = new AbortController();
-  const absent = async () => (await n.store.run(operations(n.other).leaders.list())).absent;
-  for (let calls = 0; calls < 3; calls++) {
-    const call = lead(n.client, 'boss', { signal: done.signal }, () => n.client.get('mailbox').then(fails));
-    await expect(n.store.run(call)).rejects.toBe(failure);
-  }
-  await n.store.advance(15_000);
-  expect(await absent()).toHaveLength(1);
-  if (end === 'an abort') done.abort();
-  else if (end === 'a close') await n.store.run(n.client.close());
-  else n.store.crash(n.client);
-  await n.store.advance(1_000);
-  if (end === 'a crash') expect(await absent()).toHaveLength(1);
-  else expect(await n.keys()).toEqual([]);
-  expect(n.warnings).toEqual([]);
-});
+test.each(['an abort', 'an abort and a close', 'a close', 'a drain', 'a crash'])(
+  'a rejected lead counts as absent until its signal aborts: %s',
+  async (end) => {
+    await using n = await notedCluster();
+    const done = new AbortController();
+    const absent = async () => (await n.store.run(operations(n.other).leaders.list())).absent;
+    for (let calls = 0; calls < 3; calls++) {
+      const call = lead(n.client, 'boss', { signal: done.signal }, () => n.client.get('mailbox').then(fails));
+      await expect(n.store.run(call)).rejects.toBe(failure);
+    }
+    await n.store.advance(15_000);
+    expect(await absent()).toHaveLength(1);
+    if (end.includes('an abort')) done.abort();
+    if (end.includes('a close')) await n.store.run(n.client.close());
+    if (end === 'a drain') await n.store.run(n.client.drain());
+    if (end === 'a crash') n.store.crash(n.client);
+    await n.store.advance(1_000);
+    if (done.signal.aborted) expect(await n.keys()).toEqual([]);
+    else expect(await absent()).toHaveLength(1);
+    done.abort();
+    await n.store.advance(3_000);
+    expect(n.warnings).toEqual([]);
+  },
+);

@@ -87,7 +87,13 @@ export async function lead(
   const presence: Presence = failed.get(election)?.presence ?? new Presence(client, presenceKeysOf('election', election), { tag: leadTag });
   failed.get(election)?.release();
   let recordedStop: Promise<void> | undefined;
-  const recordStop = (): Promise<void> => (recordedStop ??= waitBriefly(client, presence.stop()));
+  /** Set from an error until the process goes on as a candidate. */
+  let hasFailed = false;
+  const recordStop = async (): Promise<void> => {
+    // A program that ends with an error closes its client too, so only the signal shows that the work is no longer wanted.
+    if (!hasFailed || signal.aborted) recordedStop ??= waitBriefly(client, presence.stop());
+    await recordedStop;
+  };
   const onEntered = (lease: Lease): undefined => void presence.use(lease);
   presence.start();
   const stopping = controllerUnder(outer);
@@ -130,7 +136,10 @@ export async function lead(
           if (isSessionClosed() || isConclaveError(error, 'client-closed') || isConclaveError(error, 'invalid-argument')) throw error;
         }
         if (onError === undefined) throw error;
+        hasFailed = true;
         await onError(error);
+        if (isClosing) return;
+        hasFailed = false;
         pausing = controllerUnder(signal);
         if (!isStopped()) await pause(client, campaignAgainMs, pausing.signal);
         pausing.release();
@@ -140,7 +149,7 @@ export async function lead(
     health?.close();
     if (isStopped() || isSessionClosed()) await recordStop().then(release);
     else {
-      // After an error the work is left undone, so the stop is recorded only when the signal aborts or the client closes.
+      hasFailed = true;
       failed.set(election, { presence, release });
       onAbort(signal, () => {
         if (failed.get(election)?.release === release) failed.delete(election);
