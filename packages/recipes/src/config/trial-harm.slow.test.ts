@@ -18,9 +18,11 @@ interface Habits {
   readonly hasSecondClient?: boolean;
   /** Time for which a process sets its instance to down when it gets the value. */
   readonly downMs?: number;
+  /** Number of such times, with 5 s between them. Default: 1. */
+  readonly downs?: number;
 }
 
-async function fleetOf(size: number, { closesAfterMs, health, hasSecondClient, downMs }: Habits = {}) {
+async function fleetOf(size: number, { closesAfterMs, health, hasSecondClient, downMs, downs = 1 }: Habits = {}) {
   const c = await cluster({ size: 1, seed: 1 });
   const running: Client[] = [];
   const sleep = (ms: number) => new Promise<void>((resolve) => void c.runtime.timer(ms, resolve));
@@ -52,9 +54,12 @@ async function fleetOf(size: number, { closesAfterMs, health, hasSecondClient, d
     if (downMs) {
       const instance = await register(hasSecondClient ? await c.client(options) : client, 'cart', { address: `10.0.0.1:${pid}` });
       const rebuild = async (): Promise<void> => {
-        await instance.update({ state: 'down' });
-        await sleep(downMs);
-        if (!isOver) await instance.update({ state: 'up' });
+        for (let done = 0; done < downs && !isOver; done++) {
+          await instance.update({ state: 'down' });
+          await sleep(downMs);
+          if (!isOver) await instance.update({ state: 'up' });
+          await sleep(5_000);
+        }
       };
       settings.select(({ isNew }) => isNew).subscribe((isNew) => isNew && void rebuild());
     }
@@ -177,6 +182,15 @@ test.each([
 ])('with an instance that is down for %i ms (on another client: %s), a trial has %s', async (downMs, hasSecondClient, outcome) => {
   await using f = await fleetOf(2, { downMs, hasSecondClient });
   expect((await f.tryValue({ soakMs: 1_000 })).outcome).toBe(outcome);
+});
+
+test.each([
+  [2, 8_000, 'failed'],
+  [8, 2_000, 'failed'],
+  [2, 4_000, 'completed'],
+])('with an instance that is down %i times for %i ms, a trial has %s', async (downs, downMs, outcome) => {
+  await using f = await fleetOf(2, { downMs, downs });
+  expect((await f.tryValue({ stages: [1, '100%'], soakMs: 25_000 })).outcome).toBe(outcome);
 });
 
 describe('the health check of an instance', () => {

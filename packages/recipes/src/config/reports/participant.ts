@@ -46,6 +46,8 @@ interface Joined {
   /** Revision of the key when it named this process. */
   readonly revision: bigint | undefined;
   readonly life: AbortController;
+  /** Total time for which an instance was down, or failed its health check. */
+  downMs: number;
   /** Ends the pause between two calls of `verify`. */
   wake?: () => void;
 }
@@ -74,7 +76,7 @@ export class Participant implements TrialLayer<unknown> {
     if (!isNamed || record.id !== this.trial?.id) this.#leave();
     if (!isNamed) return undefined;
     const isNew = this.#joined === undefined;
-    const joined = this.#joined ?? { record, revision: actual.get(trialKeyOf(names))?.revision, life: new AbortController() };
+    const joined = this.#joined ?? { record, revision: actual.get(trialKeyOf(names))?.revision, life: new AbortController(), downMs: 0 };
     this.#joined = joined;
     joined.record = record;
     const path = supersedingPath(record, actual);
@@ -173,7 +175,7 @@ export class Participant implements TrialLayer<unknown> {
       if (reason) return this.#fail(`fails verify: ${this.#shown(joined, [{ path: '', reason }], settings)}`);
       const isLaterRound = this.answer?.id === id && this.answer.round !== round;
       // `verify` replaces the extra health checks, but not the regular ones.
-      const sickness = await this.#sicknessOf([...wereUp], isLaterRound && verify === undefined, signal);
+      const sickness = await this.#sicknessOf(joined, [...wereUp], isLaterRound && verify === undefined);
       if (signal.aborted) return;
       if (sickness) return this.#fail(`has gone down: ${this.#shown(joined, [{ path: '', reason: sickness }], settings)}`);
       this.answer = { id, round, failure: null };
@@ -185,20 +187,22 @@ export class Participant implements TrialLayer<unknown> {
   }
 
   /**
-   * Resolves with the reason why one of the instances stays down for `recoveryMs`, or with null.
+   * Resolves with null once all instances are healthy, or with the reason once they have used up `recoveryMs` in this trial.
    *
    * @param isChecking - whether to run the health checks, because a soak can be too short for the regular ones
    */
-  async #sicknessOf(instances: readonly OwnInstance[], isChecking: boolean, signal: AbortSignal): Promise<string | null> {
+  async #sicknessOf(joined: Joined, instances: readonly OwnInstance[], isChecking: boolean): Promise<string | null> {
     const { client } = this.#init;
-    const due = client.runtime.monotonic() + recoveryMs;
+    const { signal } = joined.life;
+    const downSince = client.runtime.monotonic() - joined.downMs;
     while (!signal.aborted) {
       const down = instances.map((one) => one.status()).find(({ state }) => state === 'down');
       const checks = isChecking && down === undefined ? instances.map((one) => one.checkNow(signal)) : [];
       const failure = (await Promise.all(checks)).find(Boolean);
       if (down === undefined && !failure) break;
-      if (client.runtime.monotonic() >= due) return whyDown(failure ?? down?.health?.reason);
+      if (client.runtime.monotonic() - downSince >= recoveryMs) return whyDown(failure ?? down?.health?.reason);
       await pause(client, verifyIntervalMs, signal);
+      joined.downMs = client.runtime.monotonic() - downSince;
     }
     return null;
   }
