@@ -31,6 +31,56 @@ class Masked {
   }
 }
 
+class Secret {
+  readonly #text: string;
+  constructor(text: string) {
+    this.#text = text;
+  }
+  toString(): string {
+    return this.#mask();
+  }
+  reveal(): string {
+    return this.#text;
+  }
+  #mask(): string {
+    return '***';
+  }
+}
+
+const texts = new WeakMap<object, string>();
+const __privateGet = (owner: object, field: typeof texts): unknown => field.get(owner);
+
+class Mapped {
+  constructor(text: string) {
+    texts.set(this, text);
+  }
+  reveal(): unknown {
+    return texts.get(this);
+  }
+}
+
+class Compiled {
+  constructor(text: string) {
+    texts.set(this, text);
+  }
+  get value(): unknown {
+    return __privateGet(this, texts);
+  }
+}
+
+class Audited extends Secret {
+  static reads = 0;
+  readonly #text: string;
+  constructor(text: string) {
+    super('');
+    this.#text = text;
+  }
+  override reveal(): string {
+    Audited.reads++;
+    return this.#text;
+  }
+}
+
 function blocking(digit: string): BlockList {
   const list = new BlockList();
   list.addAddress(`192.0.2.${digit}`);
@@ -57,6 +107,9 @@ test.each<[string, (digit: string) => unknown]>([
   ['a Buffer', (digit) => Buffer.from(digit)],
   ['a public field', (digit) => new Open(digit)],
   ['a private field with a getter', (digit) => new Readable(digit)],
+  ['a private field that a method returns', (digit) => ({ host: 'db', password: new Secret(digit) })],
+  ['a field in a WeakMap', (digit) => new Mapped(digit)],
+  ['a compiled private field', (digit) => new Compiled(digit)],
   ['private state within another instance', (digit) => new Open([new Readable(digit)])],
 ])('select emits exactly the changes of %s', async (_, parse) => {
   expect(await emitted(parse)).toEqual(['own']);
@@ -73,4 +126,9 @@ test('select emits each new instance whose state cannot be read', async () => {
 test('select does not emit the same unreadable instance again', async () => {
   const only = new Masked('1');
   expect(await emitted(() => ({ only }))).toEqual([]);
+});
+
+test('select emits rather than call a method that does more than return a field', async () => {
+  expect(await emitted((digit) => new Audited(digit))).toEqual(['other', 'own']);
+  expect(Audited.reads).toBe(0);
 });

@@ -7,8 +7,12 @@ const depthMax = 100;
 const snapshots = new WeakMap<object, unknown>();
 /** Kinds whose hidden state `isDeepStrictEqual` compares. */
 const comparableKinds = [ArrayBuffer.isView, isAnyArrayBuffer, isBoxedPrimitive, isKeyObject, isNativeError, isRegExp];
-/** Matches the source of a native class, or of one that keeps fields in a WeakMap, as compilers do with private fields. */
-const hiddenState = /\[native code\]|\.set\(this,|private\w*\(this,/i;
+/** Finds the private fields in the source of a class, and the WeakMaps in which compilers keep them. */
+const privateField = /\.(#[\p{ID_Continue}$]+)|(?<![\w$])([\w$]*)\.set\(this,|private\w*\(this,\s*([\w$]*)/giu;
+const privateMethod = /(?<!\.)(#[\p{ID_Continue}$]+)\([^()]*\)\s*\{/gu;
+/** Matches a getter or method that only returns such a field, in a source without spaces and semicolons. */
+const fieldReader =
+  /^[^(]*\(\)\{return(?:this\.(#[\p{ID_Continue}$]+)|([\w$]+)\.get\(this\)|\w*private\w*get\(this,([\w$]+)(?:,"f")?\))\}$/giu;
 
 /** Emits a part of a value when it changes. Compares snapshots, so a subscriber may modify what it gets. */
 export function selectFrom<T, Part>(live: LiveValue<T>, client: Pick<Namespace, 'feed'>, pick: (value: T) => Part): Feed<Part> {
@@ -79,17 +83,32 @@ function builtInStateOf(value: object): unknown {
   return value instanceof BlockList ? [...value.rules] : undefined;
 }
 
-/** Returns the fields of an instance, or a unique symbol if some may be hidden. A private field is read by the getter of its name. */
+/** Returns the fields of an instance, or a unique symbol if some may be hidden. */
 function instanceStateOf(value: object, copy: Copy): unknown {
   const privateFields: unknown[] = [];
   for (let prototype = Object.getPrototypeOf(value); !isRoot(prototype); prototype = Object.getPrototypeOf(prototype)) {
     const source = Object.hasOwn(prototype, 'constructor') ? String(prototype.constructor) : '';
-    if (hiddenState.test(source)) return Symbol();
-    for (const name of new Set(source.match(/(?<=\.#)[\p{ID_Continue}$]+/gu))) {
-      const get = Object.getOwnPropertyDescriptor(prototype, name)?.get;
-      if (get === undefined || !String(get).replaceAll(/[\s;]/g, '').endsWith(`(){returnthis.#${name}}`)) return Symbol();
-      privateFields.push(copy(get.call(value)));
+    if (source.includes('[native code]')) return Symbol();
+    const methods = namesIn(source, privateMethod);
+    for (const name of new Set(namesIn(source, privateField))) {
+      if (methods.includes(name)) continue;
+      const read = readerOf(prototype, name);
+      if (read === undefined) return Symbol();
+      privateFields.push(copy(read.call(value)));
     }
   }
   return privateFields.length + Object.keys(value).length === 0 ? Symbol() : [fieldsOf(value, copy), privateFields];
+}
+
+/** Returns a getter or method that only returns a private field. Any other may have effects, or mask the value. */
+function readerOf(prototype: object, field: string): (() => unknown) | undefined {
+  return Reflect.ownKeys(prototype)
+    .map((name) => Object.getOwnPropertyDescriptor(prototype, name))
+    .map((member) => member?.get ?? member?.value)
+    .find((read) => typeof read === 'function' && namesIn(String(read).replaceAll(/[\s;]/g, ''), fieldReader).includes(field));
+}
+
+/** Returns the name that each match has captured, in whichever group. */
+function namesIn(source: string, pattern: RegExp): string[] {
+  return [...source.matchAll(pattern)].map((match) => match.slice(1).join(''));
 }
