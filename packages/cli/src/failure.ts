@@ -244,6 +244,7 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
       `the store did not confirm the change: ${message}`,
       'It may have been made. Look before you repeat it.',
     );
+  if (code === 'not-accepted') return new Failure('unfinished', original);
   if (code === 'cancelled' || name === 'AbortError') return new Interruption();
   if (outcome === undefined || code === undefined) return new Failure('failed', message);
   // A client that connects lazily reports this as the failure of each endpoint.

@@ -8,6 +8,8 @@ import { expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
 import { inProcess } from './conclave.ts';
 
+/** Each import waits some seconds for a process to renew its lease. */
+const options = { timeout: 600_000 };
 const page = 'docs/guides/from-git.md';
 const [logins, pipeline, review, emergency, drift, staged, undo, exporting, ...otherBlocks] = blocksOf(page, ['sh']);
 
@@ -105,7 +107,7 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   shape = { carrier: z.string() };
   writeFileSync(settingsFile, 'carrier: ship.example\nlimit: 20\n');
   edit(flagsFile, '  page-size: 20\n', '');
-  await shell.run(review);
+  expect(await shell.run(review)).toContain('http.timeoutMs: 800 → (none)');
   expect(await shell.run(pipeline)).not.toContain('warning');
   expect(await shell.run(drift)).toMatch(/login is not in the file.* config unset service\/default\/cart login/);
 
@@ -129,6 +131,42 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   await serves(30, true);
   expect(cart?.settings.value).toEqual({ carrier: 'ship.example', limit: 30, login: 'hunter2' });
 
+  // A typo and a wrong indentation stop the pipeline before it deletes the real setting.
+  const currency = z.string().refine((code) => code !== 'YEN', 'no such currency');
+  shape = { ...shape, currency, db: z.object({ host: z.string(), poolSize: z.number().default(2) }) };
+  edit(settingsFile, 'limit: 30', 'limit: 30\ncurrency: EUR\ndb:\n  host: a\n  poolSize: 50');
+  await shell.run(pipeline);
+  for (const [mistake, poolSize] of [['  poolSise', 50] as const, ['poolSize', 51] as const]) {
+    edit(settingsFile, `  poolSize: ${poolSize}`, `${mistake}: ${poolSize + 1}`);
+    expect(await shell.run(review)).toContain(`db.poolSize: ${poolSize} → (none)`);
+    expect(await shell.run(pipeline, 2)).toMatch(/line 6: .*the schema has no name/);
+    expect(cart?.settings.value).toMatchObject({ db: { poolSize } });
+    edit(settingsFile, mistake, '  poolSize');
+    await shell.run(pipeline);
+    expect(cart?.settings.value).toMatchObject({ db: { poolSize: poolSize + 1 } });
+    expect(cart?.settings.state.issues).toEqual([]);
+  }
+
+  // A wrong type for a new setting, its correction, and the revert of both.
+  const earlierShape = shape;
+  shape = { ...shape, retries: z.number().default(1) };
+  edit(settingsFile, 'limit: 30', 'limit: 30\nretries: many');
+  expect(await shell.run(pipeline, 2)).toContain('line 3: retries: expected number');
+  edit(settingsFile, 'many', '3');
+  await shell.run(pipeline);
+  expect(cart?.settings.value).toMatchObject({ retries: 3 });
+  shape = earlierShape;
+  edit(settingsFile, '\nretries: 3', '');
+  await shell.run(pipeline);
+
+  // A value that only a refinement refuses.
+  edit(settingsFile, '30\ncurrency: EUR', '16\ncurrency: YEN');
+  expect(await shell.run(pipeline, 12)).toMatch(/currency: no such currency.*taken back/);
+  expect(cart?.settings.value).toMatchObject({ limit: 30, currency: 'EUR' });
+  edit(settingsFile, '16\ncurrency: YEN', '30\ncurrency: JPY');
+  expect(await shell.run(pipeline)).not.toContain('warning');
+  expect(cart?.settings.value).toMatchObject({ limit: 30, currency: 'JPY' });
+
   // The other sections. Only the soak is shortened.
   edit(settingsFile, 'limit: 30', 'limit: 40\nregion: eu');
   expect(await shell.run(staged?.replace('--soak 1m', '--soak 0s'))).toContain('Stage 2 of 2');
@@ -145,7 +183,7 @@ test('the guide has no line that overrides a check, and no block without a test'
   expect(otherBlocks).toEqual([]);
 });
 
-test.runIf(systemHas('posix'))('the pipeline carries a month of changes on conclave serve', async () => {
+test.runIf(systemHas('posix'))('the pipeline carries a month of changes on conclave serve', options, async () => {
   await using cluster = new ServeCluster();
   await cluster.start(1);
   const { secretFile, address } = cluster.machines[0]!;
@@ -154,6 +192,7 @@ test.runIf(systemHas('posix'))('the pipeline carries a month of changes on concl
 
 test.runIf(systemHas('posix') && etcdBinary('3.5', 'etcd') !== undefined)(
   'the pipeline carries a month of changes on etcd 3.5',
+  options,
   async () => {
     await using etcd = await launchEtcd({ version: '3.5' });
     await using client = await connect(etcd.address, { deadlineMs: 60_000 });

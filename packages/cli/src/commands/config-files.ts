@@ -1,10 +1,11 @@
 /** Export and import of settings, for the verbs of `config`. */
-import type { SettingsImport } from '@conclave/recipes/operations';
+import type { SettingsImport, SettingsImportOptions } from '@conclave/recipes/operations';
+import type { ConclaveError } from '@conclave/sdk';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure } from '../failure.ts';
+import { exitCodes, Failure, Interruption } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { outcome } from '../output/change.ts';
-import { importLines } from '../output/settings.ts';
+import { importLines, progressTable } from '../output/settings.ts';
 import { count, shellWord } from '../output/text.ts';
 import { planLines } from '../output/trials.ts';
 import { adoptEqualValues } from './changes.ts';
@@ -16,6 +17,7 @@ export interface ImportInput {
   readonly prune?: boolean;
   readonly overwrite?: boolean;
   readonly allowNew?: boolean;
+  readonly wait?: boolean;
   readonly force?: boolean;
   readonly exitCode?: boolean;
 }
@@ -43,15 +45,16 @@ export async function importSettings(
   input: ImportInput,
   cli: Context,
 ): Promise<void> {
-  const { prune, overwrite, allowNew, force } = input;
+  const { prune, overwrite, allowNew, wait, force } = input;
   const file = { name: input.file === '-' ? 'the input' : input.file, text: await cli.readText(input.file) };
   const { config, trials } = await cli.operations();
   const target = { subject };
   const planned = await config
-    .import(target, file, { prune, allowNew, force, preview: true, ...cli.request })
+    .import(target, file, { prune, allowNew, wait, force, preview: true, ...cli.request })
     .catch((error: Error & { code?: string }) => {
       // A fault of the file names settings, which must not be mistaken for options and translated.
-      throw error.code === 'invalid-argument' && error.message.startsWith(file.name) ? new Failure('usage', error.message) : error;
+      if (error.code !== 'invalid-argument' || !error.message.startsWith(file.name)) throw error;
+      throw new Failure('usage', error.message.replace(/the option force$/, '--force'));
     });
   // The warnings quote no value, and one about the path `password` would be masked as a whole.
   const preview = { ...planned, settings: await cli.forPeople(planned.settings) };
@@ -62,13 +65,29 @@ export async function importSettings(
       `${path} is not in the file, and is kept because it is or looks secret. If no service needs it, remove it with: ${command}`,
     );
   }
-  const options = { prune, allowNew, force, overwrite, ifRevision: preview.revision };
+  // A process that starts after the preview must not cause deletions that nobody has seen.
+  const options = { prune: prune && preview.progress?.total !== 0, allowNew, wait, force, overwrite, ifRevision: preview.revision };
+  const apply = async (more?: SettingsImportOptions): Promise<Partial<SettingsImport> & { readonly revision: string }> => {
+    const isAttended = Boolean(preview.progress?.total);
+    if (isAttended) cli.terminal.say('Waiting for the processes.');
+    const result = await config.import(target, file, { ...options, ...more, ...cli.change }).catch((error: ConclaveError) => {
+      throw error.code === 'cancelled' && error.outcome === 'applied' ? new Interruption(error.message) : error;
+    });
+    const { revision, progress, warnings } = result;
+    if (!isAttended || progress === undefined) return { revision };
+    // The reports that the preview saw may have expired since.
+    for (const warning of warnings.filter((one) => !preview.warnings.includes(one))) cli.terminal.warn(warning);
+    const shown = await cli.forPeople({ progress, settings: result.settings });
+    if (progress.total > 0) cli.terminal.say(progressTable(shown.progress));
+    return { revision, warnings, ...shown };
+  };
+  const imported = `Imported ${file.name} into ${subject}`;
   const unchanged = `${subject} has the settings of ${file.name} already`;
   if (preview.settings.length === 0) {
     if (cli.isDryRun(`${unchanged}.`, { ...preview, subject })) return;
-    await adoptEqualValues(config.import(target, file, { ...options, ...cli.change }), cli);
-    const result = { ...preview, revision: '0', subject };
-    return cli.show(result, outcome(result, '', unchanged));
+    if (wait !== true) await adoptEqualValues(apply(), cli);
+    const result = { ...preview, revision: '0', ...(wait === true && (await apply())), subject };
+    return cli.show(result, outcome(result, imported, unchanged));
   }
 
   const lines = importLines(subject, preview);
@@ -85,13 +104,15 @@ export async function importSettings(
     const end = await followTrial(await trials.startImport(target, file, all), stages, cli);
     const { revision } = end;
     const done = `The trial ${end.id} has completed, and ${file.name} is imported into ${subject} (revision ${revision}).`;
-    return cli.show({ ...preview, revision, subject, trial: end }, done);
+    // Some processes may have had no part in the trial.
+    const verdict = wait === true ? await apply({ ifRevision: revision }) : undefined;
+    return cli.show({ ...preview, revision, subject, trial: end, ...(verdict && { progress: verdict.progress }) }, done);
   }
   if (!(await cli.confirm('Import it?', lines, { ...preview, subject }))) return;
   // The log of a pipeline says what was changed.
   if (cli.options.yes === true) cli.terminal.say(lines);
-  const { revision } = await config.import(target, file, { ...options, ...cli.change });
-  cli.show({ ...preview, revision, subject }, outcome({ revision }, `Imported ${file.name} into ${subject}`, unchanged));
+  const result = await apply();
+  cli.show({ ...preview, ...result, subject }, outcome(result, imported, unchanged));
 }
 
 /** Fails before the question if the import would replace a change that no import has made. A dry run only warns. */

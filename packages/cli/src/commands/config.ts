@@ -271,6 +271,7 @@ const importFile: Command<Layer & ImportInput & StageInput> = {
   summary: 'Write the settings of a YAML or JSON file to a layer, as one change',
   details: [
     'It checks the file against the schema of the service, shows the old and new values, and asks. "conclave config undo" takes the whole import back.',
+    'With --wait, it checks the unchanged settings too, and takes back a change that all processes refuse. If no process reports, it warns and prunes nothing.',
     '--stages and its options work as for "conclave config set", for up to 50 settings that change.',
   ],
   examples: [
@@ -283,6 +284,7 @@ const importFile: Command<Layer & ImportInput & StageInput> = {
     '--prune': 'Delete the settings that the file lacks, apart from secrets',
     '--overwrite': 'Also replace values whose last change was no import',
     '--allow-new': 'Accept names that the running schema lacks, for code that is deployed next',
+    ...waitOption,
     '--force': 'Write although the check fails or a name looks mistyped',
     ...stageOptions('Try it first on rising numbers or shares of the processes, such as 1,25%,100%'),
     ...reasonOption,

@@ -22,6 +22,7 @@ export type RecipeErrorCode =
   | 'queue-full'
   | 'claim-lost'
   | 'item-timeout'
+  | 'not-accepted'
   | 'no-instance';
 
 /** Creates an error of this package. The outcome is `not-applied` unless the error concerns a write. */

@@ -54,6 +54,8 @@ export interface Proposal {
   readonly isExact: boolean;
   /** Set to accept paths that no schema has. */
   readonly allowsNew: boolean;
+  /** Set to assume that only the known services read a shared layer, so that a path which they all lack is an error. */
+  readonly hasNoOtherReaders?: boolean;
   /** Set for the values of a file, whose null cannot be read as the text "null". */
   readonly hasExactNulls?: boolean;
   /** Called for each path that `allowsNew` has accepted, with a similar name that a schema has. */
@@ -122,7 +124,8 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
   if (allowsNew) for (const { path, meant } of lacking) proposal.onNewPath?.(path, meant);
   const unknown = allowsNew ? [] : lacking;
   // A path without a similar name is an error only if every service that reads the layer was checked.
-  const misspelt = unknown.filter(({ meant }) => meant !== undefined || (whyIncomplete === undefined && place.names.length >= 2));
+  const knowsAllReaders = whyIncomplete === undefined && (place.names.length >= 2 || proposal.hasNoOtherReaders === true);
+  const misspelt = unknown.filter(({ meant }) => meant !== undefined || knowsAllReaders);
   const issues = [
     ...misspelt.map(({ path, reason }) => ({ path, reason })),
     ...services.flatMap((one) => (one.result === 'invalid' ? one.issues : [])),

@@ -29,7 +29,7 @@ import { type CheckResult, checkChange } from './change-check.ts';
 import { toPlace } from './target.ts';
 
 /** Change by the operations. */
-export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'endsTrial'> {
+export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'endsTrial' | 'rewritten'> {
   readonly place: LayerAddress;
   readonly action: string;
   readonly undoes?: bigint | undefined;

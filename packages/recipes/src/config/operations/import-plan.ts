@@ -7,25 +7,16 @@ import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import type { Problem } from '../../core/operations/listing.ts';
 import { aBoolean, aRevision, type Rules } from '../../core/options.ts';
 import { referringPaths } from '../sources/expand.ts';
-import { isNullDocument, placesIn, readImportedFile, type SettingsFile } from '../sources/imported-file.ts';
-import {
-  authorOf,
-  byKey,
-  isAuthorKey,
-  type LayerAddress,
-  locate,
-  pathIn,
-  prefixBelow,
-  type Stored,
-  subjectOf,
-  textOf,
-} from '../storage/layout.ts';
+import { isExplicit, isNullDocument, placesIn, readImportedFile, type SettingsFile } from '../sources/imported-file.ts';
+import { authorOf, byKey, isAuthorKey, type LayerAddress, locate, prefixBelow, type Stored, subjectOf, textOf } from '../storage/layout.ts';
 import { concerns, isTrialKey, parseTrial } from '../storage/trial-record.ts';
 import { areRelated, merged, valueAt } from '../values/setting.ts';
 import { isPathName, type Leaf, leavesIn, Scalar, scalarsIn, storedText } from '../values/spelling.ts';
-import { checkChange } from './change-check.ts';
+import { checkImport } from './import-check.ts';
+import { listed, outlastDeadReports, progressIn, rewritesOf } from './import-verdict.ts';
 import { type Difference, differencesOf, writesOf } from './import-writes.ts';
 import { LayerContent } from './layer-content.ts';
+import type { SettingsProgress } from './progress.ts';
 import { trialRuns } from './trial-plan.ts';
 
 /** Options of an import, with or without stages. */
@@ -36,6 +27,12 @@ export interface SettingsFileOptions {
   readonly overwrite?: boolean | undefined;
   /** Accepts names that the reported schemas lack, for code that is deployed next. A strict schema still refuses them. Default: false. */
   readonly allowNew?: boolean | undefined;
+  /**
+   * Checks the whole file, and waits up to 30 s for the processes that report. Rejects with `not-accepted` unless all use the file,
+   * and takes the change back if all refuse it. If none reports, warns and prunes nothing. In a trial, the stages replace the wait.
+   * Default: false.
+   */
+  readonly wait?: boolean | undefined;
   /** Goes ahead although the check fails or a name looks misspelt. Default: false. */
   readonly force?: boolean | undefined;
   /** Rejects with `conflict` if the layer was changed after this revision, such as that of a preview. Default: no check. */
@@ -65,6 +62,8 @@ export interface SettingsImport {
   readonly settings: readonly ImportedSetting[];
   /** Paths that the file lacks and `prune` keeps, because they are or look secret. `unset` removes one. Missing if there are none. */
   readonly keptSecrets?: readonly string[];
+  /** With `wait`: the answers of the processes. For a preview, those to the current settings. */
+  readonly progress?: SettingsProgress;
   /** Sentences to show to the person who imports, for example that no schema has checked the values. */
   readonly warnings: readonly string[];
   readonly problems: readonly Problem[];
@@ -73,58 +72,96 @@ export interface SettingsImport {
 /** Import that has been checked. */
 export interface ImportPlan {
   readonly preview: SettingsImport;
+  readonly layer: LayerContent;
+  /** Settings of the file. */
+  readonly leaves: readonly Leaf[];
   readonly writes: Writes;
+  /** Keys among `writes` that keep their value. */
+  readonly rewritten: ReadonlySet<string>;
   /** Returns `writes`. @throws ConclaveError `conflict` for a change of the layer, a trial, or a manual change that must stay */
   writesFor(now: { readonly stored: Stored }): Writes;
   /** Adopts the manual changes that the file agrees with. Never rejects. */
   adopt(options: Authorship & RequestOptions): Promise<void>;
 }
 
+interface ImportRequest {
+  readonly file: SettingsFile;
+  readonly options: SettingsFileOptions & RequestOptions & { readonly preview?: boolean | undefined };
+}
+
 export const fileRules: Rules<SettingsFileOptions> = {
   prune: aBoolean,
   overwrite: aBoolean,
   allowNew: aBoolean,
+  wait: aBoolean,
   force: aBoolean,
   ifRevision: aRevision,
 };
 
 /** Each key has an author key, and a transaction has room for 4,096 operations. */
 const keysMax = 2_000;
-/** Number of settings that a message names. */
-const namedMax = 10;
 /** Matches the JSON of the texts that the command and the dashboard show in place of a secret. */
 const maskedJson = /^"\(secret\)"$|:\*\*\*@/;
 
 /** Compares a file with a layer, and checks the result. Writes nothing. */
-export async function planImport(
-  client: Namespace,
-  place: LayerAddress,
-  { file, options }: { readonly file: SettingsFile; readonly options: SettingsFileOptions & RequestOptions },
-): Promise<ImportPlan> {
-  const { prune = false, overwrite = false, allowNew = false, force = false } = options;
+export async function planImport(client: Namespace, place: LayerAddress, request: ImportRequest): Promise<ImportPlan> {
+  const { wait, preview, prune, allowNew } = request.options;
+  if (wait !== true) return await compare(client, place, request);
+  if (preview === true) {
+    try {
+      return await compare(client, place, request);
+    } catch (error) {
+      // The schema that objects may be that of a dead process.
+      if (!isConclaveError(error, 'invalid-value')) throw error;
+    }
+  } else if (prune === true && allowNew === true)
+    throw invalidArgument(
+      'an import that waits prunes only if the schema knows every name: import with the option allowNew, deploy, and then prune without it',
+    );
+  await outlastDeadReports(client, place, request.options);
+  return await compare(client, place, request);
+}
+
+async function compare(client: Namespace, place: LayerAddress, { file, options }: ImportRequest): Promise<ImportPlan> {
+  const { overwrite = false, allowNew = false, force = false, wait = false } = options;
   const given = await readImportedFile(file);
   const layer = await LayerContent.read(client, place, options);
   const { stored, settings, problems } = layer;
   await assertAsAt(client, layer, options);
+  const progress = wait ? progressIn(layer) : undefined;
+  const isUnattended = progress?.total === 0;
+  // A review previews the imports before and after a deploy at once. Only the next schema can judge its deletions.
+  const isReview = wait && allowNew;
+  const prune = options.prune === true && (isReview || !isUnattended);
 
   const before = await layer.spell();
   const wanted = await layer.spell(given);
-  await assertStorable(file, leavesIn(wanted));
+  const leaves = leavesIn(wanted);
+  await assertStorable(file, leaves);
   const kept = leavesIn(before).filter((leaf) => !prune || layer.isSecret(leaf));
   const after = merged([...kept, { path: [], value: wanted }]);
   const differences = differencesOf(before, after);
   const written = differences.flatMap(({ now }) => now ?? []);
-  if (differences.length > 0 && leavesIn(wanted).length === 0 && (await isNullDocument(file)))
+  if (differences.length > 0 && leaves.length === 0 && (await isNullDocument(file)))
     throw invalidArgument(
       `${file.name} has only null or comments, so pruning would delete ${listed(differences.map(({ path }) => textOf(path)))}: check the step that makes the file, or write {} to empty the layer`,
     );
-  await assertKeepsSecrets(file, layer, differences);
+  await assertKeepsSecrets(file, layer, { differences, force });
   const masks = written.filter(({ value }) => scalarsIn(value).some(({ json = '' }) => maskedJson.test(json)));
   await refuseAny(file, masks, 'has the mask of a secret as its value: remove the setting from the file, so that it keeps its value');
-  const writes = writesOf(differences, { start: prefixBelow(place.layer, place.names), settings, after });
+  const start = prefixBelow(place.layer, place.names);
+  const edits = writesOf(differences, { start, settings, after });
+  const rewrites: Writes = wait ? rewritesOf(layer, leaves, edits) : new Map();
+  // A trial applies its edits in order, and a rewritten object may lie above an edit.
+  const writes = new Map([...rewrites, ...edits]);
   assertFits(file, writes, stored);
 
-  const check = await checked(client, layer, { file, writes, force, allowNew });
+  const leftOut = leavesIn(after).filter(({ path }) => valueAt(wanted, path) === undefined);
+  const keptSecrets = prune ? leftOut : [];
+  const next = isReview ? merged([...leavesIn(before), { path: [], value: wanted }]) : after;
+  const checked = isReview ? writesOf(differencesOf(before, next), { start, settings, after: next }) : edits;
+  const isWhole = wait && !isUnattended;
+  const check = await checkImport(client, layer, { file, wanted, writes: checked, keptSecrets, isWhole, force, allowNew });
   // The next schema could read it as the text "null", and the deploy comes before any check against that schema.
   const newNulls = written.filter(({ path, value }) => !force && check.newPaths.has(textOf(path)) && storedText(value) === 'null');
   await refuseAny(file, newNulls, 'is new and has no value: give it one, or remove the line and make null its default in the code');
@@ -144,6 +181,10 @@ export async function planImport(
   );
   if (differences.some(({ now }) => now === undefined)) warnings.push(...layer.unknownSecrets);
   warnings.push(...check.warnings);
+  if (isUnattended)
+    warnings.push(
+      `no process that reads ${subjectOf(place)} reports, so none confirms the file${options.prune === true ? ', and nothing is pruned until one does' : ''}: run the service with the option report`,
+    );
   const trial = trialAgainst(writes, place, stored);
   if (trial !== undefined) warnings.push(trial.message);
 
@@ -151,14 +192,21 @@ export async function planImport(
     (one): ImportedSetting => (check.newPaths.has(one.path) ? { ...one, isNew: true } : one),
   );
   const manual = changes.filter((one) => one.manual !== null).map(({ path }) => path);
-  const leftOut = leavesIn(after).filter(({ path }) => valueAt(wanted, path) === undefined);
-  const keptSecrets = prune ? leftOut.map(({ path }) => textOf(path)) : [];
   return {
-    preview: { revision: `${layer.revision}`, settings: changes, ...(keptSecrets.length > 0 && { keptSecrets }), warnings, problems },
+    preview: {
+      revision: `${layer.revision}`,
+      settings: changes,
+      ...(keptSecrets.length > 0 && { keptSecrets: keptSecrets.map(({ path }) => textOf(path)) }),
+      ...(progress && { progress }),
+      warnings,
+      problems,
+    },
+    layer,
+    leaves,
     writes,
+    rewritten: new Set(rewrites.keys()),
     adopt(request) {
-      const start = prefixBelow(place.layer, place.names);
-      const inFile = new Set(leavesIn(wanted).map(({ path }) => layer.keyAt(path)));
+      const inFile = new Set(leaves.map(({ path }) => layer.keyAt(path)));
       // A key may hold an object. The file must agree with all of it, apart from the secrets that it leaves out.
       const others = [...differences, ...leftOut.filter((leaf) => !layer.isSecret(leaf))];
       const differing = new Set([...writes.keys(), ...others.map(({ path }) => layer.keyAt(path))]);
@@ -192,13 +240,20 @@ async function assertStorable(file: SettingsFile, leaves: readonly Leaf[]): Prom
 }
 
 /** Refuses a null in the place of a secret or above one. YAML reads a heading without entries as null. */
-async function assertKeepsSecrets(file: SettingsFile, layer: LayerContent, differences: readonly Difference[]): Promise<void> {
-  const secrets = differences.filter(({ old }) => old !== undefined && layer.isSecret(old));
+async function assertKeepsSecrets(
+  file: SettingsFile,
+  layer: LayerContent,
+  { differences, force }: { readonly differences: readonly Difference[]; readonly force: boolean },
+): Promise<void> {
+  const secrets = differences.flatMap(({ old }) => (old !== undefined && layer.isSecret(old) ? [old] : []));
   for (const { path, now } of differences) {
     if (!(now?.value instanceof Scalar) || now.value.json !== 'null') continue;
-    const lost = secrets.filter((one) => areRelated(one.path, path)).map((one) => textOf(one.path));
-    if (lost.length > 0)
-      await refuseAny(file, [now], `has no value, which would delete ${listed(lost)} (secret): remove the line, or first unset the secret`);
+    const lost = secrets.filter((one) => areRelated(one.path, path));
+    if (lost.length === 0) continue;
+    const canForce = !lost.some((one) => layer.isDeclaredSecret(one)) && (await isExplicit(file, path));
+    if (canForce && force) continue;
+    const cure = `remove the line, or first unset the secret${canForce ? '. If it only looks secret, pass the option force' : ''}`;
+    await refuseAny(file, [now], `has no value, which would delete ${listed(lost.map((one) => textOf(one.path)))} (secret): ${cure}`);
   }
 }
 
@@ -214,38 +269,6 @@ function assertFits({ name }: SettingsFile, writes: Writes, stored: Stored): voi
   throw invalidArgument(
     `${name} changes ${writes.size} settings, with ${Math.ceil(bytes / 1_024)} KiB of keys and of old and new values. One import can change ${keysMax} settings and ${editBytesMax / 1_024} KiB: import the file in parts without pruning, and set or unset large values by themselves`,
   );
-}
-
-/** Checks the writes against the reported schemas. @throws ConclaveError `invalid-value` */
-async function checked(
-  { runtime }: Namespace,
-  { place, stored, kvs, problems }: LayerContent,
-  { file, writes, force, allowNew }: { readonly file: SettingsFile; readonly writes: Writes } & Record<'force' | 'allowNew', boolean>,
-): Promise<{ readonly warnings: readonly string[]; readonly newPaths: ReadonlySet<string> }> {
-  const warnings: string[] = [];
-  const newPaths = new Set<string>();
-  if (writes.size === 0) return { warnings, newPaths };
-  const onNewPath = (path: string, meant: string | undefined): void => {
-    newPaths.add(path);
-    if (meant !== undefined) warnings.push(`${path} is not in the reported schema: did you mean ${JSON.stringify(meant)}?`);
-  };
-  const proposal = { runtime, place, stored, writes, reports: kvs, isExact: false, hasExactNulls: true, allowsNew: allowNew, onNewPath };
-  const { isValid, issues, whyUnchecked, services } = await checkChange(proposal, problems);
-  if (isValid && whyUnchecked !== null) warnings.push(`the values were not checked: ${whyUnchecked}`);
-  if (isValid) return { warnings, newPaths };
-  const placeOf = await placesIn(file);
-  const sentences = issues.slice(0, namedMax).map(({ path, reason }) => `${placeOf(pathIn(path))}: ${path || 'all settings'}: ${reason}`);
-  const faults = sentences.join('; ') + (issues.length > namedMax ? `; and ${issues.length - namedMax} more` : '');
-  if (force) return { warnings: [...warnings, `the check has failed: ${faults}`], newPaths };
-  const forNames = services.some(({ result }) => result === 'invalid')
-    ? ''
-    : 'pass the option allowNew if the next deploy adds the names, ';
-  const message = `nothing was written: ${faults} (correct the file, ${forNames}or pass the option force)`;
-  const details = {
-    key: prefixBelow(place.layer, place.names),
-    issues: issues.map(({ path, reason }) => ({ path: path === '' ? [] : pathIn(path), message: reason })),
-  };
-  throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied', details });
 }
 
 async function described(
@@ -320,8 +343,4 @@ function assertSameLayer(place: LayerAddress, then: Stored, now: Stored): void {
 
 function conflict(message: string): ConclaveError {
   return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
-}
-
-function listed(paths: readonly string[]): string {
-  return paths.slice(0, namedMax).join(', ') + (paths.length > namedMax ? ` and ${paths.length - namedMax} more` : '');
 }

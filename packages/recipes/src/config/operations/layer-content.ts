@@ -1,11 +1,11 @@
 import { ConclaveError, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { type Listing, type Problem, readListing } from '../../core/operations/listing.ts';
-import { reportPrefixes, reportsIn, type ServiceReport } from '../reports/report.ts';
+import { type ReportedProcess, reportPrefixes, reportsIn, type ServiceReport } from '../reports/report.ts';
 import { type LayerAddress, Layout, prefixBelow, prefixesAround, type Stored, subjectOf, textOf } from '../storage/layout.ts';
 import { Secrets, secretRoot } from '../storage/secrets.ts';
 import { StoredLayers } from '../storage/stored-layers.ts';
 import { readBySchema } from '../validation/json-schema-validator.ts';
-import { depthMax, isTooDeep, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
+import { depthMax, isTooDeep, merged, type Setting, setsPath, valueAt, winningSetting } from '../values/setting.ts';
 import { jsonText, type Leaf, leavesIn, spelled, yamlLines } from '../values/spelling.ts';
 import type { Choose } from '../values/typed-text.ts';
 import { withLocal } from './change-check.ts';
@@ -71,6 +71,11 @@ export class LayerContent {
     return this.#reports.some(({ versions }) => versions.some(({ schema }) => schema));
   }
 
+  /** Processes that read the layer and report. */
+  get processes(): readonly ReportedProcess[] {
+    return this.#reports.flatMap(({ processes }) => processes).filter(({ instance }) => (this.place.names[2] ?? instance) === instance);
+  }
+
   /** Warning for a layer whose secrets are known only by their looks, or by the marks of operators. */
   get unknownSecrets(): readonly string[] {
     if (this.#reports.some(({ versions, processes }) => versions.length + processes.length > 0)) return [];
@@ -88,6 +93,10 @@ export class LayerContent {
 
   isSecret({ path, value }: Leaf): boolean {
     return this.#secrets.inValue(this.place.names, path, JSON.parse(jsonText(value)));
+  }
+
+  isDeclaredSecret(leaf: Leaf): boolean {
+    return this.#secrets.declaredFor(this.place.names).some(({ path }) => setsPath(leaf, path));
   }
 
   /** Returns the content of the layer, or that of a file which is laid over it, with instances of `Scalar` as its values. */

@@ -24,6 +24,7 @@ import { checkChange, type SettingsCheck } from './change-check.ts';
 import { previewChange } from './change-preview.ts';
 import { planOf, settingChanges, writeChecked } from './editing.ts';
 import { fileRules, planImport, type SettingsFileOptions, type SettingsImport } from './import-plan.ts';
+import { awaitVerdict } from './import-verdict.ts';
 import { type ExportedSettings, LayerContent } from './layer-content.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
 import { assertAffected, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
@@ -36,6 +37,7 @@ import {
   mistakeIn,
   type SettingsNames,
   type SettingsTarget,
+  type TargetUse,
   toPlace,
 } from './target.ts';
 
@@ -284,7 +286,7 @@ export class ConfigOperations {
    * It adopts the manual changes that the file agrees with, so that a later import can replace them without `overwrite`.
    *
    * @throws ConclaveError `invalid-argument` for a faulty or too large file, `invalid-value`, `conflict` for a manual change, a trial
-   * or a change after `ifRevision`, `permission-denied` also for the journal, …
+   * or a change after `ifRevision`, `permission-denied` also for the journal, `not-accepted` with `wait`, …
    * @example
    * ```ts
    * import { operations } from '@conclave/recipes/operations';
@@ -299,17 +301,20 @@ export class ConfigOperations {
   async import(target: SettingsTarget, file: SettingsFile, options: SettingsImportOptions = {}): Promise<SettingsImport> {
     const checked = tables.import.check(options);
     const { client, by } = this.#operator;
-    const { force } = checked;
+    const { force, wait, allowNew, signal } = checked;
     const place = toPlace(target);
     try {
-      if (force !== true) await this.#assertSpelling(target, checked, true);
-      const { preview, writes, writesFor, adopt } = await planImport(client, place, { file, options: checked });
+      if (force !== true) await this.#assertSpelling(target, checked, wait === true || allowNew === true ? 'pipeline' : 'write');
+      const { preview, layer, leaves, writes, rewritten, writesFor, adopt } = await planImport(client, place, { file, options: checked });
       if (checked.preview === true) return preview;
       const authorship = authorshipIn(checked, by);
-      const edit = { place, plan: writesFor, force, action: 'import', isExact: false, ...authorship };
+      const edit = { place, plan: writesFor, rewritten, force, action: 'import', isExact: false, ...authorship };
       const revision = writes.size === 0 ? 0n : (await writeChecked(client, edit, checked)).revision;
       await adopt({ ...checked, ...authorship });
-      return { ...preview, revision: `${revision}` };
+      const result = { ...preview, revision: `${revision}` };
+      if (wait !== true || layer.processes.length === 0) return result;
+      const written = { layer, leaves, writes, rewritten, revision, answered: () => this.wait(target, { revision, signal }) };
+      return { ...result, progress: await awaitVerdict(client, written, { ...checked, ...authorship }) };
     } catch (error) {
       throw withCaller(error);
     }
@@ -405,7 +410,7 @@ export class ConfigOperations {
       ...authorshipIn(options, by),
     };
     try {
-      if (force !== true) await this.#assertSpelling(target, options, true);
+      if (force !== true) await this.#assertSpelling(target, options, 'write');
       const { revision, whyUnchecked } = await writeChecked(client, edit, options);
       return { revision: `${revision}`, isChecked: whyUnchecked === null, whyUnchecked };
     } catch (error) {
@@ -463,7 +468,7 @@ export class ConfigOperations {
   }
 
   /** Reads the names of all services only if the layer has no key. */
-  async #assertSpelling(target: SettingsTarget, { deadlineMs, signal }: RequestOptions, isWrite = false): Promise<void> {
+  async #assertSpelling(target: SettingsTarget, { deadlineMs, signal }: RequestOptions, use: TargetUse = 'read'): Promise<void> {
     const { client } = this.#operator;
     const place = toPlace(target);
     if (place.layer === 'shared') return;
@@ -474,10 +479,10 @@ export class ConfigOperations {
     };
     if ((await readListing(client, own, { deadlineMs, signal })).kvs.length > 0) return;
     const directory = await readListing(client, directoryQuery, { deadlineMs, signal });
-    const mistake = isKnown(directory, place) ? undefined : mistakeIn(directory, target, isWrite);
+    const mistake = isKnown(directory, place) ? undefined : mistakeIn(directory, target, use);
     if (mistake === undefined) return;
     const { message, suggestion } = mistake;
-    const advice = isWrite ? `${suggestion === undefined ? '.' : ''} If the name is right, pass the option force` : '';
+    const advice = use !== 'read' ? `${suggestion === undefined ? '.' : ''} If the name is right, pass the option force` : '';
     throw suggestion === undefined ? invalidArgument(message + advice) : unknownNameError(message + advice, { suggestion });
   }
 }

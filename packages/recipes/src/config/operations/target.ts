@@ -157,6 +157,9 @@ export function isKnown({ services, environments }: Directory, { names: [environ
   return entry !== undefined && (instance === undefined || entry.instances.includes(instance));
 }
 
+/** Purpose of a target. A `pipeline` writes the settings of a service before its first deploy. */
+export type TargetUse = 'read' | 'write' | 'pipeline';
+
 /** Reason why a target is probably not what the caller meant. */
 interface Mistake {
   readonly message: string;
@@ -168,10 +171,11 @@ interface Mistake {
  * Explains why the names of an unknown layer are probably a mistake. Returns undefined if they resemble no others: the store does
  * not know a service before its first setting or report.
  */
-export function mistakeIn({ services, environments }: Directory, target: SettingsTarget, isWrite: boolean): Mistake | undefined {
+export function mistakeIn({ services, environments }: Directory, target: SettingsTarget, use: TargetUse): Mistake | undefined {
   const [environment = '', service, instance] = toPlace(target).names;
   const suggest = (noun: string, name: string, known: readonly string[]): Mistake | undefined => {
-    const meant = known.includes(name) ? undefined : nearest(name, known);
+    const candidates = known.filter((one) => use !== 'pipeline' || !areSiblings(one, name));
+    const meant = known.includes(name) ? undefined : nearest(name, candidates);
     if (meant === undefined) return undefined;
     return { message: `the store knows no ${noun} ${JSON.stringify(name)}: did you mean ${JSON.stringify(meant)}?`, suggestion: meant };
   };
@@ -184,7 +188,7 @@ export function mistakeIn({ services, environments }: Directory, target: Setting
     return {
       message: `the store knows ${JSON.stringify(service)} only in ${namesakes.map((one) => JSON.stringify(one.environment)).join(', ')}: name the environment`,
     };
-  const meant = service === undefined || namesakes.length > 0 ? undefined : targetIn(service, { services, environments }, isWrite);
+  const meant = service === undefined || namesakes.length > 0 ? undefined : targetIn(service, { services, environments }, use !== 'read');
   if (meant !== undefined)
     return {
       message: `the store knows no service ${JSON.stringify(service)}: did you mean the target ${JSON.stringify(meant)}?`,
@@ -205,6 +209,17 @@ export function mistakeIn({ services, environments }: Directory, target: Setting
           services.map((one) => one.service),
         ))
   );
+}
+
+/** Returns whether two names differ by whole words, as `cart` and `cart-worker` do, or by a short label, as `cart-eu` and `cart-us` do. */
+function areSiblings(one: string, other: string): boolean {
+  const wordsOf = (name: string): readonly string[] =>
+    name.split(/[-_.]|(?<=[a-z])(?=[A-Z\d])/).flatMap((word) => word.toLowerCase() || []);
+  const left = wordsOf(one);
+  const right = wordsOf(other);
+  const isLabel = (word = ''): boolean => /^(?:..?|\d+)$/.test(word);
+  const hasNoTypo = left.every((word, at) => word === (right[at] ?? word) || (isLabel(word) && isLabel(right[at])));
+  return hasNoTypo && left.some((word, at) => word === right[at]) && left.join('') !== right.join('');
 }
 
 /** Returns the target that the name of an unknown service spells out, such as `prod/cart` or the subject of a change. */

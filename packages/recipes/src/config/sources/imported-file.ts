@@ -43,6 +43,18 @@ export async function isNullDocument({ name, text }: SettingsFile): Promise<bool
   return (await parseYamlFile({ path: name, text: unified(text).trim() })).length === 0;
 }
 
+/** Returns whether the file spells out the value of a path, as in `db: null` and unlike `db:`. */
+export async function isExplicit({ text }: SettingsFile, path: readonly string[]): Promise<boolean> {
+  const { isAlias, isMap, isScalar, parseDocument } = await import('yaml');
+  const document = parseDocument(unified(text), { uniqueKeys: false, prettyErrors: false });
+  let node: unknown = document.contents;
+  for (const part of path) {
+    node = isMap(node) ? node.items.find(({ key }) => isScalar(key) && key.source === part)?.value : undefined;
+    if (isAlias(node)) node = node.resolve(document);
+  }
+  return isScalar(node) && Boolean(node.source);
+}
+
 /** Returns a function that names the place of a path, such as `cart.yaml, line 3`: that of its nearest parent if the file lacks it. */
 export async function placesIn({ name, text: given }: SettingsFile): Promise<(path: readonly string[]) => string> {
   const { isMap, isNode, isScalar, isSeq, parseDocument } = await import('yaml');

@@ -56,10 +56,11 @@ export async function manualChanges(
     for (const [key, adoptedRevision] of Object.entries(adopted)) add(key, { revision, entry, adoptedRevision });
   }
   const changes = new Map<string, ManualChange>();
-  for (const [key, events] of eventsByKey) {
-    events.sort((one, other) => Number(other.revision - one.revision));
-    const { modRevision: written, value = null } = now.keys.get(key) ?? {};
-    if (isImported(events, written, value)) continue;
+  for (const [key, all] of eventsByKey) {
+    all.sort((one, other) => Number(other.revision - one.revision));
+    const { modRevision, value = null } = now.keys.get(key) ?? {};
+    const { events, written } = withoutTakenBack(all, modRevision);
+    if (isImported(events, written, value) || (events.length === 0 && written === undefined)) continue;
     const last = events.find(({ edit }) => edit !== undefined);
     if (last !== undefined && (written === undefined ? last.edit?.value === null : written === last.revision)) {
       const { action, at, by, reason } = last.entry;
@@ -67,6 +68,21 @@ export async function manualChanges(
     } else if (written === undefined || !(hasImport && written < oldestRevision)) changes.set(key, unrecorded);
   }
   return changes;
+}
+
+/** Returns the events and the revision of a key as if the imports that took themselves back had never run. @param all - newest first */
+function withoutTakenBack(
+  all: readonly KeyEvent[],
+  modRevision: bigint | undefined,
+): { readonly events: readonly KeyEvent[]; readonly written: bigint | undefined } {
+  const undos = all.filter(({ entry }) => entry.action === 'import' && entry.undoes !== null);
+  const skipped = new Set(undos.flatMap(({ revision, entry }) => [`${revision}`, entry.undoes]));
+  // A later adoption names the revision of the undo.
+  const isRestored = all[0] === undos[0] && modRevision !== undefined && undos[0]?.revision === modRevision;
+  const events = all.filter(({ revision }) => !skipped.has(`${revision}`));
+  if (!isRestored) return { events, written: modRevision };
+  const { adoptedRevision = '', revision = 0n } = events[0] ?? {};
+  return { events, written: /^\d+$/.test(adoptedRevision) ? BigInt(adoptedRevision) : revision };
 }
 
 /** Returns whether a key has the value that the last import has written or adopted. @param events - newest first */
