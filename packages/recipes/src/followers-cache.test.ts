@@ -29,7 +29,8 @@ describe.each<[string, Open]>([
     const client = await c.client({ deadlineMs: 30_000 });
     await c.run(client.put('shop/conclave/services/1/cart/instances/a', '{"address":"a:1"}'));
     await c.run(start(client));
-    return { c, client, start, [Symbol.asyncDispose]: () => c.close().finally(() => dir[Symbol.dispose]()) };
+    const keepOpen = (own: Namespace) => c.run(open(own.namespace('shop/'), join(dir.path, 'cache.json')));
+    return { c, client, start, keepOpen, [Symbol.asyncDispose]: () => c.close().finally(() => dir[Symbol.dispose]()) };
   }
 
   test('starts from a healthy store that is far away', async () => {
@@ -58,6 +59,30 @@ describe.each<[string, Open]>([
     expect(await c.run(start(client))).toEqual({ isSynced: false, tookMs: 5_000 });
   });
 
+  test('waits once for each outage and client', async () => {
+    await using store = await cachedStore(100);
+    const { c, client, start, keepOpen } = store;
+    const other = await c.client();
+    c.pause(1);
+    const first = await keepOpen(client);
+    expect(await c.run(start(client))).toEqual({ isSynced: false, tookMs: 60 });
+    expect((await c.run(start(other))).tookMs).toBeGreaterThan(60);
+    c.resume(1);
+    await c.until(() => first.state.isSynced);
+    c.pause(1);
+    expect(await c.run(start(client))).toEqual({ isSynced: false, tookMs: 5_000 });
+  });
+
+  test('starts from a far store again once an outage has ended', async () => {
+    await using store = await cachedStore(150);
+    const { c, client, start, keepOpen } = store;
+    c.pause(1);
+    const first = await keepOpen(client);
+    c.resume(1);
+    await c.until(() => first.state.isSynced);
+    expect(await c.run(start(client))).toMatchObject({ isSynced: true });
+  });
+
   test('does not count a stall of its own process', async () => {
     await using store = await cachedStore(1);
     const { c, start } = store;
@@ -72,6 +97,26 @@ describe.each<[string, Open]>([
     c.resume(1);
     expect(await c.run(started)).toMatchObject({ isSynced: true });
   });
+});
+
+test.each([
+  ['has no quorum', [1, 2], 5_240],
+  ['is down', [1, 2, 3], 300],
+])('five recipes share one wait for a store that %s', async (_, crashed, limitMs) => {
+  using dir = new ScratchDir('cache');
+  await using c = await cluster({ size: 3 });
+  const startAll = async (client: Namespace) => {
+    const all = [];
+    for (const name of 'abcde') all.push(await flags(client, name, { cache: join(dir.path, name) }));
+    await Promise.all(all.map((one) => one.close()));
+  };
+  await c.run(startAll(await c.client()));
+  for (const member of crashed) c.crash(member);
+  await c.advance(5_000);
+  const client = await c.client({ lazy: true });
+  const began = c.runtime.monotonic();
+  await c.run(startAll(client));
+  expect(Math.round(c.runtime.monotonic() - began)).toBeLessThanOrEqual(limitMs);
 });
 
 test.each(['built-in', 'grpc-js'] as const)('a server counts as there before its handshake (%s)', async (grpc) => {

@@ -120,7 +120,7 @@ export class Following {
     });
     const limit = timeoutMs === undefined ? [] : [pause(client, timeoutMs, waiting.signal)];
     try {
-      await Promise.race([first, lazy === true ? undefined : cache?.waitForStore(client, waiting.signal), ...limit]);
+      await Promise.race([first, lazy === true ? undefined : cache?.waitForStore(client, first, waiting.signal), ...limit]);
     } finally {
       waiting.abort();
     }

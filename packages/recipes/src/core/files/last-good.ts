@@ -20,6 +20,9 @@ const stallsMax = 20;
 /** Age at which a temporary file counts as left behind by a process that ended while it saved. */
 const leftoverMs = 3_600_000;
 
+/** Time that the starts of a client have waited in vain. The runtime stands for the client and all its namespaces. */
+const outages = new WeakMap<Namespace['runtime'], { waitedMs: number }>();
+
 /**
  * Last good state of a recipe, saved in a file for starts without a server. The file is replaced as a whole: after a crash it
  * contains either the old state or the new one.
@@ -58,15 +61,28 @@ export class LastGood {
     }
   }
 
-  /** Waits for as long as a start with the saved state should wait for the store. */
-  async waitForStore(client: Namespace & Partial<Pick<Client, 'state'>>, signal: AbortSignal): Promise<void> {
+  /**
+   * Waits for as long as a start with the saved state should wait for the store. Earlier waits of the client count, so that it waits
+   * once for each outage.
+   *
+   * @param reading - first read of the store, which outlasts the wait. Its end also ends the outage
+   */
+  async waitForStore(client: Namespace & Partial<Pick<Client, 'state'>>, reading: Promise<void>, signal: AbortSignal): Promise<void> {
+    const { runtime } = client;
+    const outage = outages.get(runtime) ?? { waitedMs: 0 };
+    outages.set(runtime, outage);
+    const endOutage = (): void => void outages.delete(runtime);
+    reading.then(endOutage, endOutage);
+    const earlierMs = outage.waitedMs;
     let limitMs = Math.min(farWaitMsMax, Math.max(nearWaitMs, farFactor * this.#connectMs));
     let waitedMs = 0;
     let stalls = 0;
     while (!signal.aborted && client.state?.state !== 'failed') {
       const isAccepted = client.context?.isAccepted ?? (client.state?.state === 'ready' || client.state?.state === 'degraded');
-      if (waitedMs >= limitMs && isAccepted) limitMs = acceptedWaitMs;
-      if (waitedMs >= limitMs) return;
+      const totalMs = waitedMs + (outages.get(runtime) === outage ? earlierMs : 0);
+      outage.waitedMs = Math.max(outage.waitedMs, totalMs);
+      if (totalMs >= limitMs && isAccepted) limitMs = acceptedWaitMs;
+      if (totalMs >= limitMs && waitedMs >= nearWaitMs) return;
       const began = this.#runtime.monotonic();
       await pause(client, stepMs, signal);
       const tookMs = this.#runtime.monotonic() - began;
@@ -152,8 +168,8 @@ export class LastGood {
 }
 
 /** Returns the content of a cache of keys. @param of - prefix with the version of the format and the name of the owner */
-export function writeKeys(of: string, keys: readonly StoredKey[]): string {
-  return JSON.stringify({ of, keys: keys.map(({ key, value, modRevision }) => [key, value, `${modRevision}`]) });
+export function writeKeys(of: string, keys: readonly StoredKey[], further: object = {}): string {
+  return JSON.stringify({ of, keys: keys.map(({ key, value, modRevision }) => [key, value, `${modRevision}`]), ...further });
 }
 
 /** Reverses {@link writeKeys}. */
