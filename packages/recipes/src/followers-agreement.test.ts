@@ -1,7 +1,7 @@
 // After any history, a process that comes late has the settings, flags and instances of one that saw every change.
 import { join } from 'node:path';
 import { config, discover, flags } from '@conclave/recipes';
-import { type Client, del, put } from '@conclave/sdk';
+import { type Client, del, prefix, put } from '@conclave/sdk';
 import { cluster, Random } from '@conclave/testing';
 import { repetitions, ScratchDir } from '@conclave/testkit';
 import { expect, test } from 'vitest';
@@ -9,15 +9,16 @@ import { z } from 'zod';
 
 const number = z.number().min(0).default(50);
 const schema = z.object({ amount: number, tax: number, min: number, max: number }).refine(({ min, max }) => min <= max, 'min is above max');
+const stricter = schema.refine(({ amount }) => amount <= 50, { path: ['amount'] });
 const paths = ['amount', 'tax', 'min', 'max'] as const;
 const layers = ['shared', 'service/default/cart', 'service/default/cart'];
 const flagNames = ['search', 'checkout'];
 const steps = 24;
 
-async function start(client: Client, dir?: string) {
+async function start(client: Client, dir?: string, report = false) {
   const cache = (name: string) => ({ cache: dir && join(dir, name) });
   const [settings, shop, cart] = await Promise.all([
-    config(client, 'cart', { schema, ...cache('settings') }),
+    config(client, 'cart', { schema, report, ...cache('settings') }),
     flags(client, 'shop', cache('flags')),
     discover(client, 'cart', cache('instances')),
   ]);
@@ -69,52 +70,82 @@ function changesOf(client: Client, random: Random) {
     await place(ids, 'draining');
     return await place(ids);
   };
-  return { listed, next: () => random.pick([set, set, set, set, deleteByHand, changeFlags, scaleUp, scaleUp, scaleDown])() };
+  return { listed, set, next: () => random.pick([set, set, set, set, deleteByHand, changeFlags, scaleUp, scaleUp, scaleDown])() };
 }
 
-test.each(Array.from({ length: repetitions(12, 200) }, (_, seed) => seed + 1))(
-  'late processes agree with one that saw all (seed %i)',
-  async (seed) => {
-    using dir = new ScratchDir('agreement');
-    await using c = await cluster({ size: 1, seed, delayMs: seed % 4 === 0 ? [70, 70] : [0, 2] });
-    const random = new Random(seed);
-    const changes = changesOf(await c.client(), random);
-    const cutClient = await c.client();
-    const sawAll = await c.run(start(await c.client()));
-    const cutOff = await c.run(start(cutClient));
-    const cachedAt = random.below(steps);
-    const cutAt = random.below(steps);
-    const compactedAt = random.chance(0.5) ? steps - 1 - random.below(8) : -1;
-    let lastValidAt = -1;
-    for (let step = 0; step < steps; step++) {
-      if (step === cachedAt) await (await c.run(start(await c.client(), dir.path))).close();
-      if (step === cutAt) {
-        c.isolate(cutClient);
-        c.disconnect(cutClient);
-      }
-      await c.run(changes.next());
-      await c.advance(400);
-      if (sawAll.settings.state.issues.length === 0) lastValidAt = step;
-      if (step === compactedAt) await c.compact();
-    }
-    c.heal();
-    await c.until(cutOff.isSynced);
-    const fresh = await c.run(start(await c.client()));
-    const cached = await c.run(start(await c.client({ lazy: true }), dir.path));
+const seeds = Array.from({ length: repetitions(12, 200) }, (_, seed) => seed + 1);
 
-    const mayKeepStale = new Map([
-      [cutOff, compactedAt >= cutAt],
-      [cached, changes.listed.size === 0],
-    ]);
-    for (const [name, late] of Object.entries({ cutOff, fresh, cached })) {
-      expect.soft(late.flags(), `flags of ${name}`).toEqual(sawAll.flags());
-      expect.soft(late.instances(false), `instances of ${name}`).toEqual(sawAll.instances(false));
-      if (!mayKeepStale.get(late)) expect.soft(late.instances(true), `stale instances of ${name}`).toEqual([]);
-      // Settings may differ only if the last valid content was compacted.
-      if (compactedAt <= lastValidAt) expect.soft(late.settings.value, `settings of ${name}`).toEqual(sawAll.settings.value);
-      const isReported = late.settings.state.issues.some(({ code }) => code === 'invalid-value');
-      expect.soft(isReported, `issues of ${name}`).toBe(lastValidAt < steps - 1);
+test.each(seeds)('a deploy that changes the rule of one setting keeps all others (seed %i)', async (seed) => {
+  using dir = new ScratchDir('agreement');
+  await using c = await cluster({ size: 1, seed });
+  const random = new Random(seed);
+  const client = await c.client();
+  const changes = changesOf(client, random);
+  const evidence = [{}, { report: true }, { cache: join(dir.path, 'settings') }][seed % 3];
+  const open = (own: typeof schema) => c.run(config(client, 'cart', { schema: own, ...evidence }));
+  const othersOf = ({ value }: { value: object }) => ({ ...value, amount: undefined });
+  for (let round = 0; round < 3; round++) {
+    const old = await open(schema);
+    const isValid = (): boolean => !old.state.issues.some(({ code }) => code === 'invalid-value');
+    // Nothing is corrected before the deploy if a report or a cache can tell what was refused.
+    const hasEvidence = seed % 3 !== 0;
+    for (let left = 1 + random.below(6); left > 0 || !(hasEvidence || isValid()); left--) {
+      await c.run(changes.set());
+      await c.advance(400);
     }
-    await cached.close();
-  },
-);
+    let running = old;
+    for (const own of [stricter, stricter, schema]) {
+      const next = await open(own);
+      await c.advance(400);
+      await c.run(running.close());
+      expect(othersOf(next)).toEqual(othersOf(old));
+      running = next;
+    }
+    await c.run(running.close());
+    await c.run(client.delete(prefix('conclave/config/1/s')));
+  }
+});
+
+test.each(seeds)('late processes agree with one that saw all (seed %i)', async (seed) => {
+  using dir = new ScratchDir('agreement');
+  await using c = await cluster({ size: 1, seed, delayMs: seed % 4 === 0 ? [70, 70] : [0, 2] });
+  const random = new Random(seed);
+  const changes = changesOf(await c.client(), random);
+  const cutClient = await c.client();
+  const sawAll = await c.run(start(await c.client(), undefined, true));
+  const cutOff = await c.run(start(cutClient));
+  const cachedAt = random.below(steps);
+  const cutAt = random.below(steps);
+  const compactedAt = random.chance(0.5) ? steps - 1 - random.below(8) : -1;
+  let lastValidAt = -1;
+  for (let step = 0; step < steps; step++) {
+    if (step === cachedAt) await (await c.run(start(await c.client(), dir.path))).close();
+    if (step === cutAt) {
+      c.isolate(cutClient);
+      c.disconnect(cutClient);
+    }
+    await c.run(changes.next());
+    await c.advance(400);
+    if (sawAll.settings.state.issues.length === 0) lastValidAt = step;
+    if (step === compactedAt) await c.compact();
+  }
+  c.heal();
+  await c.until(cutOff.isSynced);
+  const fresh = await c.run(start(await c.client()));
+  const cached = await c.run(start(await c.client({ lazy: true }), dir.path));
+
+  const mayKeepStale = new Map([
+    [cutOff, compactedAt >= cutAt],
+    [cached, changes.listed.size === 0],
+  ]);
+  for (const [name, late] of Object.entries({ cutOff, fresh, cached })) {
+    expect.soft(late.flags(), `flags of ${name}`).toEqual(sawAll.flags());
+    expect.soft(late.instances(false), `instances of ${name}`).toEqual(sawAll.instances(false));
+    if (!mayKeepStale.get(late)) expect.soft(late.instances(true), `stale instances of ${name}`).toEqual([]);
+    // Settings may differ only if the last valid content was compacted.
+    if (compactedAt <= lastValidAt) expect.soft(late.settings.value, `settings of ${name}`).toEqual(sawAll.settings.value);
+    const isReported = late.settings.state.issues.some(({ code }) => code === 'invalid-value');
+    expect.soft(isReported, `issues of ${name}`).toBe(lastValidAt < steps - 1);
+  }
+  await cached.close();
+});

@@ -168,12 +168,31 @@ const ofFailedLeaderIn050: Difference = {
   wrong: 'A leader that failed at each start and closed its client counted as stopped on purpose, so the doctor missed that nobody led.',
 };
 
+const ofGuessedRefusalsIn050 = all(
+  'Without evidence, a new process took a whole transaction for refused. A deploy with a stricter schema thus revived retired values.',
+  [
+    ...[
+      'a new process uses all or nothing of a refused change',
+      'a new process uses all or nothing of a refused change with a deletion',
+      'a refused change stays unused behind more changes than a start replays',
+      'if reading the reports fails with permission-denied, a stricter schema starts with 10 EUR',
+      'if reading the reports fails with compacted, a stricter schema starts with 10 EUR',
+      'a looser schema does not count if it was replaced before the change',
+      'a process that overrides the invalid value does not count as having accepted it',
+      'a small first change is refused as a whole, unless that leaves no valid settings',
+    ].map((test) => ['packages/recipes/src/config/validation/recovery.test.ts', test] as const),
+    ...[1, 3, 12].map(
+      (seed) => ['packages/recipes/src/followers-agreement.test.ts', `late processes agree with one that saw all (seed ${seed})`] as const,
+    ),
+  ],
+);
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differences: ByVersion<Difference> = {
   '0.2.0': [...correctedIn030, ...correctedAfter030],
   '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
   '0.4.0': [...ofCopiesIn040, ...ofSlowDisksIn040],
-  '0.5.0': [ofFailedLeaderIn050],
+  '0.5.0': [ofFailedLeaderIn050, ...ofGuessedRefusalsIn050],
 };
 
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */

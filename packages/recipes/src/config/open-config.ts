@@ -9,8 +9,8 @@ import { offlineClient } from '../core/offline.ts';
 import { aBoolean, aFunction, anything, OptionTable, rule, startRules } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
-import { earlierDecisions } from './reports/earlier-decisions.ts';
 import { Reporter } from './reports/reporter.ts';
+import { readWitnesses } from './reports/witnesses.ts';
 import { readConfigFile } from './sources/config-file.ts';
 import { readVariables } from './sources/env-file.ts';
 import { referringPaths } from './sources/expand.ts';
@@ -18,6 +18,7 @@ import { followSecretFiles, readSecretFile } from './sources/secret-files.ts';
 import { StoreFollower } from './sources/store-follower.ts';
 import { byKey, type Layers, Layout, namesOf, storedLayers } from './storage/layout.ts';
 import { isTrialKey } from './storage/trial-record.ts';
+import { Verdicts } from './storage/verdicts.ts';
 import { ActiveSettings } from './validation/active-settings.ts';
 import { type Accepted, refusal, SchemaValidator, type SchemaValidatorInit } from './validation/schema-validator.ts';
 import { isPlain, type PartialSettings, type Setting, type SettingPath } from './values/setting.ts';
@@ -84,6 +85,11 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    * and is readable only by its owner. Default: none. A start then waits for the store.
    */
   readonly cache?: string | undefined;
+  /**
+   * Rejects with `invalid-value` rather than start with only the valid settings of a transaction. A process that has already started,
+   * with `lazy` or from its cache, keeps its settings instead. Default: false, so that it uses them and warns.
+   */
+  readonly atomic?: boolean | undefined;
   /** Paths of secret values, which are omitted from errors, logs, the history and the journal. Default: none. */
   readonly secret?: readonly SettingPath<SchemaInput<Schema>>[] | undefined;
   /** Values for tests. Store, files, variables and cache are then not used, and the client may be `undefined`. Default: none. */
@@ -101,6 +107,7 @@ const configTable = new OptionTable<ConfigOptions>('config', {
   instance: anything,
   env: anything,
   cache: anything,
+  atomic: aBoolean,
   secret: rule("a list of paths, such as ['db.password']", Array.isArray),
   fixed: settingsByName,
   expand: aBoolean,
@@ -164,11 +171,12 @@ async function openConfig<Schema extends StandardSchemaV1>(
     secret: (options.secret ?? []).map(namesOf),
   });
   const onRejected = (count: number): void => context?.metrics?.settingsRejected?.(service, count);
-  const active = new ActiveSettings({ service, layout, validator, runtime, onRejected });
+  const active = new ActiveSettings({ service, layout, validator, runtime, onRejected, isAtomic: options.atomic === true });
+  const verdicts = new Verdicts();
   const jsonSchema = typeof report === 'object' ? report.jsonSchema : undefined;
   const reporter =
     fixed === undefined && report !== false
-      ? new Reporter({ client: namespace, names, active, validator, schema, jsonSchema, verify: options.verify })
+      ? new Reporter({ client: namespace, names, active, verdicts, validator, schema, jsonSchema, verify: options.verify })
       : undefined;
   const lifetime: Lifetime = new Lifetime(`the configuration of ${service}`, () =>
     Promise.all([reporter?.close(), follower?.close() ?? active.end()]),
@@ -182,7 +190,8 @@ async function openConfig<Schema extends StandardSchemaV1>(
           layout,
           active,
           cache: options.cache === undefined ? undefined : new LastGood(options.cache, runtime),
-          askReports: () => earlierDecisions({ client: namespace, names, schema, jsonSchema }),
+          verdicts,
+          readWitnesses: (stored) => readWitnesses(namespace, names, stored),
           onDecided: (revision) => reporter?.decided(revision),
           onEnd: () => void close(),
         })
@@ -200,8 +209,11 @@ async function openConfig<Schema extends StandardSchemaV1>(
   if (follower === undefined) lifetime.closeOnAbort(signal);
   reporter?.start();
   const { mounted } = local;
-  if (mounted.length > 0)
-    void followSecretFiles({ runtime, active, mounted, signal: lifetime.signal, onDecided: () => reporter?.decided() });
+  const onDecided = (): void => {
+    follower?.onSecretFiles();
+    reporter?.decided();
+  };
+  if (mounted.length > 0) void followSecretFiles({ runtime, active, mounted, signal: lifetime.signal, onDecided });
   const store = follower === undefined ? fixedStore(active) : etcdStore(namespace);
   const read = async (at?: bigint): Promise<Layers> => {
     const { revision, keys } = await store.read(layout.targets, { revision: at });

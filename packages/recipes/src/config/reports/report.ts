@@ -2,6 +2,7 @@ import type { KeyValue } from '@conclave/sdk';
 import { type ProcessInfo, processIn, timeIn } from '../../core/identity.ts';
 import { type Problem, parseRecord } from '../../core/operations/listing.ts';
 import { type LayerAddress, namesIn, namesOf, prefixBelow, root } from '../storage/layout.ts';
+import { type Verdict, verdictsIn } from '../storage/verdicts.ts';
 import type { JsonSchema } from '../validation/json-schema.ts';
 import { type ConfigLayer, depthMax, isPlain, isTooDeep } from '../values/setting.ts';
 
@@ -54,6 +55,10 @@ export interface ProcessRecord {
   readonly since: string | null;
   /** Revision up to which the process has accepted or refused all changes. */
   readonly revision: string;
+  /** Revision at which the process first read the store. Missing up to 0.5.0. */
+  readonly firstRevision: string | undefined;
+  /** Verdicts by revision, including those from before its start. Missing up to 0.5.0. */
+  readonly verdicts: ReadonlyMap<bigint, Verdict> | undefined;
   /** Number of keys in its layers at that revision. Shows whether it has seen a deletion. */
   readonly keys: number;
   readonly refusals: readonly Refusal[];
@@ -87,6 +92,8 @@ export interface ServiceReport {
 }
 
 export const layersSuffix = '/layers';
+/** Number of open refusals in a report, and of closed ones. */
+export const refusalsMax = 10;
 
 const localLayers: readonly unknown[] = ['defaults', 'file', 'secret-file', 'env'];
 /** Records that are parsed already, with their problems. A feed passes the same objects again. */
@@ -155,7 +162,7 @@ function toVersion(json: unknown): Omit<ReportedVersion, 'version' | 'key'> {
 }
 
 function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'layers'> {
-  const { instance, version, since, revision, keys, refusals, issues, hasTrials, trial, isClosing } = Object(json);
+  const { instance, version, since, revision, firstRevision, verdicts, keys, refusals, issues, hasTrials, trial, isClosing } = Object(json);
   if (typeof version !== 'string' || !Number.isSafeInteger(keys)) throw new TypeError('the report of a process needs version and keys');
   return {
     process: processIn(json),
@@ -163,6 +170,8 @@ function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'l
     version,
     since: timeIn(since),
     revision: toDigits(revision),
+    firstRevision: firstRevision === undefined ? undefined : toDigits(firstRevision),
+    verdicts: verdicts === undefined ? undefined : verdictsIn(verdicts),
     keys,
     refusals: listOf(refusals).map((one) => ({
       revision: toDigits(one['revision']),

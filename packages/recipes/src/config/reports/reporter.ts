@@ -20,12 +20,13 @@ import { etcdStore } from '../../core/key-store.ts';
 import { Lifetime } from '../../core/lifetime.ts';
 import { authorKeyOf, isAuthorKey, Layout, prefixBelow } from '../storage/layout.ts';
 import { secretKeyOf } from '../storage/secrets.ts';
+import type { Verdicts } from '../storage/verdicts.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import { type JsonSchema, jsonSchemaOf } from '../validation/json-schema.ts';
 import type { SchemaValidator } from '../validation/schema-validator.ts';
 import { Participant, type Verify } from './participant.ts';
 import { Redaction } from './redaction.ts';
-import { layersSuffix, type ProcessRecord, type Refusal, reportsIn, type VersionRecord } from './report.ts';
+import { layersSuffix, type ProcessRecord, type Refusal, refusalsMax, reportsIn, type VersionRecord } from './report.ts';
 
 /** Time for which the report of a crashed process remains. */
 const ttlSeconds = 10;
@@ -36,7 +37,6 @@ const retryMs = 2_000;
 const revokeMs = 1_000;
 /** Number of versions that a service keeps, beside those of its running processes. */
 const versionsMax = 10;
-const refusalsMax = 10;
 /** Largest size of the schema, and of the layers. Together they stay below the limit of a record. */
 const partBytesMax = 250 * 1_024;
 
@@ -45,6 +45,7 @@ export interface ReporterInit {
   /** Environment, service, and the instance if there is one. */
   readonly names: readonly string[];
   readonly active: ActiveSettings<unknown>;
+  readonly verdicts: Verdicts;
   readonly validator: SchemaValidator<unknown>;
   readonly schema: StandardSchemaV1;
   /** Replaces the JSON Schema of `schema`. */
@@ -72,7 +73,7 @@ export class Reporter {
   /** Refusals whose keys were changed again, newest first. */
   #past: readonly Refusal[] = [];
   /** Undefined until the store has answered. */
-  #acceptance: Pick<ProcessRecord, 'revision' | 'keys' | 'refusals' | 'issues'> | undefined;
+  #acceptance: (Pick<ProcessRecord, 'revision' | 'firstRevision' | 'keys' | 'refusals' | 'issues'> & { verdicts: object }) | undefined;
   /** Returns the current report. Undefined until the schema is described. */
   #record: (() => string) | undefined;
   #lease: Lease | undefined;
@@ -179,6 +180,8 @@ export class Reporter {
     this.#past = distinct([...replaced.map(([, one]) => ({ ...one, isOpen: false })), ...this.#past]);
     this.#acceptance = {
       revision: `${revision}`,
+      firstRevision: this.#acceptance?.firstRevision ?? `${revision}`,
+      verdicts: this.#init.verdicts.toJSON(),
       keys: actual.size,
       refusals: [...distinct([...this.#refused.values()]), ...this.#past],
       issues,

@@ -1,12 +1,12 @@
 import { type Namespace, type View, type ViewChange, type ViewResync, waitUntil } from '@conclave/sdk';
 import { type LastGood, parseKeys, writeKeys } from '../../core/files/last-good.ts';
 import { Following, type FollowingStart } from '../../core/following.ts';
-import { byKey, isAuthorKey, isSameWrite, type Layout, type Stored, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
+import { byKey, type Layout, type Stored, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
+import { StorePast } from '../storage/store-past.ts';
 import { isTrialKey } from '../storage/trial-record.ts';
+import type { Verdicts, Witnesses } from '../storage/verdicts.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
-import type { WasAccepted } from '../validation/recovery.ts';
 import { type Refused, refusal } from '../validation/schema-validator.ts';
-import { StorePast } from './store-past.ts';
 
 /** Time for which a write waits for the first view, after a start without the store. */
 const firstViewMs = 10_000;
@@ -17,8 +17,8 @@ export interface StoreFollowerInit<T> {
   readonly layout: Layout;
   readonly active: ActiveSettings<T>;
   readonly cache: LastGood | undefined;
-  /** Returns a function that asks the reports of the service, as they are now. */
-  askReports(): WasAccepted;
+  readonly verdicts: Verdicts;
+  readWitnesses(stored: Stored): Promise<Witnesses | undefined>;
   /** Called when all changes up to a revision are accepted or refused. */
   onDecided(revision: bigint): void;
   /** Called when the client was closed, or the signal of the start was aborted. */
@@ -41,10 +41,8 @@ interface Received {
 export class StoreFollower<T> {
   readonly #init: StoreFollowerInit<T>;
   readonly #following: Following;
-  /** Issues of the content of the latest view, if there are no valid settings at all. */
+  /** Issues of the content of the latest view, if the process cannot start with it. */
   #refused: Refused | undefined;
-  /** Content of the cache at the start, even if the schema no longer accepts it. */
-  #cached: Stored = new Map();
   /** Revisions that were received and are not processed yet. */
   #undecided: Received[] = [];
   #work: Promise<void> | undefined;
@@ -53,7 +51,7 @@ export class StoreFollower<T> {
   /** Set while the view is synced again, and the settings are not yet. */
   #isCatchingUp = false;
   readonly #waiting: (() => void)[] = [];
-  #saved: Stored | undefined;
+  #saved: string | undefined;
 
   constructor(init: StoreFollowerInit<T>) {
     this.#init = init;
@@ -108,6 +106,14 @@ export class StoreFollower<T> {
     await this.#work;
   }
 
+  /** Takes note of new content of the secret files, which may have put refused changes into use. */
+  onSecretFiles(): void {
+    const { active, verdicts } = this.#init;
+    if (this.#following.view === undefined || this.#work !== undefined) return;
+    verdicts.update(active);
+    this.#save();
+  }
+
   checkAge(): void {
     this.#following.checkAge();
   }
@@ -130,20 +136,15 @@ export class StoreFollower<T> {
       return this.#decideAll(view);
     });
     this.#refused = await begun;
-    this.#save();
+    if (this.#refused === undefined) this.#save();
   }
 
-  #begin(stored: Stored, revision: bigint): Promise<Refused | undefined> {
-    const { client, layout, active, askReports } = this.#init;
-    const byReports = askReports();
-    const wasAccepted: WasAccepted = async (change) => {
-      const written = [...change.stored.values()].filter((one) => one.revision === change.revision && !isAuthorKey(one.key));
-      const isIn = (content: Stored): boolean => written.some((one) => isSameWrite(one, content.get(one.key)));
-      // A process stays with its own earlier decision.
-      if (isIn(active.actual)) return isIn(active.inUse);
-      return isIn(this.#cached) || (await byReports(change));
-    };
-    return active.begin(stored, { past: new StorePast(client, layout, { revision, stored }), wasAccepted });
+  async #begin(stored: Stored, revision: bigint): Promise<Refused | undefined> {
+    const { client, layout, active, verdicts, readWitnesses } = this.#init;
+    const past = new StorePast(client, layout, { revision, stored });
+    const refused = await active.begin(past, async () => verdicts.evidence(active, await readWitnesses(stored)));
+    verdicts.update(active);
+    return refused;
   }
 
   #onChange(view: View, change: ViewChange | ViewResync): void {
@@ -165,12 +166,15 @@ export class StoreFollower<T> {
 
   /** Processes the received changes, revision by revision. */
   async #decideAll(view: View): Promise<void> {
-    const { active } = this.#init;
+    const { active, verdicts } = this.#init;
     while (this.#undecided[0]?.isComplete === true && this.#following.view === view && !isOver(view)) {
       const { revision, isResync, changes } = this.#undecided.shift() as Received;
       // A resync can combine many changes. One invalid setting must not block the others.
       if (isResync) await this.#begin(withChanges(active.actual, changes), revision);
-      else await active.decide(changes);
+      else {
+        await active.decide(changes);
+        verdicts.update(active, { revision, changes });
+      }
       if (this.#following.view === view) this.#init.onDecided(revision);
       this.#save();
     }
@@ -190,23 +194,27 @@ export class StoreFollower<T> {
 
   /** Loads the cache. Resolves with false if there is none, or if its settings are no longer valid. */
   async #restore(): Promise<boolean> {
-    const { cache, active, client, layout, service } = this.#init;
-    const keys = await cache?.read(`the settings of ${service}`, (text) => parseKeys(layout.prefixOf('service'), text));
-    if (keys === undefined) return false;
-    this.#cached = byKey(keys);
-    if ((await active.restore(this.#cached)) === undefined) return true;
+    const { cache, active, client, layout, service, verdicts } = this.#init;
+    const cached = await cache?.read(`the settings of ${service}`, (text) => ({
+      stored: byKey(parseKeys(layout.prefixOf('service'), text)),
+      verdicts: JSON.parse(text).verdicts as unknown,
+    }));
+    if (cached === undefined) return false;
+    verdicts.restore(cached.stored, cached.verdicts);
+    if ((await active.restore(cached.stored)) === undefined) return true;
     // This is normal after a change of the schema.
     client.runtime.log.warn({ service }, 'ignoring the cached settings, which are no longer valid');
     return false;
   }
 
   #save(): void {
-    const { cache, active, client, layout } = this.#init;
-    if (cache === undefined || active.accepted === undefined || this.#saved === active.inUse) return;
-    this.#saved = active.inUse;
+    const { cache, active, client, layout, verdicts } = this.#init;
+    if (cache === undefined || active.accepted === undefined) return;
     const lasting = [...active.inUse.values()].filter(({ key }) => !isTrialKey(key));
     const keys = lasting.map(({ key, value, revision = 0n }) => ({ key, value, modRevision: revision }));
-    cache.save(writeKeys(layout.prefixOf('service'), keys), client);
+    const text = writeKeys(layout.prefixOf('service'), keys, { verdicts });
+    if (text !== this.#saved) cache.save(text, client);
+    this.#saved = text;
   }
 }
 

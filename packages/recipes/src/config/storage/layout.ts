@@ -155,8 +155,8 @@ export class Layout {
   /** Returns the author keys that were written after their settings, each as the setting `….by` that it may stand for. */
   loneAuthorsOf(stored: Stored): readonly Setting[] {
     return [...stored.values()].flatMap(({ key, value, revision = 0n }) => {
-      if (value === '' || !isAuthorKey(key) || isNoteKey(key)) return [];
-      const signed = key.slice(0, -authorSuffix.length);
+      const signed = signedKeyOf(key);
+      if (value === '' || signed === undefined) return [];
       if ((stored.get(signed)?.revision ?? 0n) >= revision) return [];
       const setting = this.#place({ key: `${signed}.by`, value, revision })?.setting;
       return setting === undefined ? [] : [{ ...setting, key }];
@@ -197,6 +197,11 @@ export function noteKeyOf(key: string): string {
 /** Returns the key that contains the author of another key. */
 export function authorKeyOf(key: string): string {
   return key + authorSuffix;
+}
+
+/** Reverses {@link authorKeyOf}. Returns undefined for any other key. */
+export function signedKeyOf(key: string): string | undefined {
+  return isAuthorKey(key) && !isNoteKey(key) ? key.slice(0, -authorSuffix.length) : undefined;
 }
 
 /** Returns the author of a setting. Ignores an author key of another transaction: the setting was then changed by hand. */

@@ -1,10 +1,12 @@
 import { isDeepStrictEqual } from 'node:util';
 import { Gate, LiveValue, type Namespace, Overdue } from '@conclave/sdk';
 import { snapshotOf } from '../../core/snapshot.ts';
-import { type Changes, differenceOf, type Layout, type Stored, withChanges } from '../storage/layout.ts';
+import { type Changes, differenceOf, isSameWrite, type Layout, locate, type Stored, withChanges } from '../storage/layout.ts';
+import type { StorePast } from '../storage/store-past.ts';
 import type { TrialRecord } from '../storage/trial-record.ts';
+import type { Evidence } from '../storage/verdicts.ts';
 import { type Setting, valueAt } from '../values/setting.ts';
-import { blame, Recovery, type RecoverySources } from './recovery.ts';
+import { blame, Recovery } from './recovery.ts';
 import {
   type Accepted,
   type ConfigIssue,
@@ -14,8 +16,6 @@ import {
   sentenceOf,
   toIssue,
 } from './schema-validator.ts';
-
-const partlyUsed = 'this process uses the other settings of that change, and may differ from processes that ran when it was made';
 
 /** State of a configuration. */
 export interface ConfigState {
@@ -40,6 +40,7 @@ export interface ActiveSettingsInit<T> {
   readonly layout: Layout;
   readonly validator: SchemaValidator<T>;
   readonly runtime: Namespace['runtime'];
+  readonly isAtomic: boolean;
   /** Called with the number of stored settings that are refused: at the start, and when it changes. */
   onRejected(count: number): void;
 }
@@ -56,6 +57,8 @@ export class ActiveSettings<T> {
   #isKnown = false;
   /** Issues of refused changes, until their keys change again or the whole store is valid. */
   #refused: readonly RefusedSetting[] = [];
+  /** Changes that are in use, by the key of an ignored setting of the same transaction. */
+  #mixes: ReadonlyMap<string, Changes> = new Map();
   /** Issues of secret files whose new content is not in use. */
   #unusedFiles: readonly RefusedSetting[] = [];
   #rejectedCount: number | undefined;
@@ -98,12 +101,9 @@ export class ActiveSettings<T> {
     return undefined;
   }
 
-  /**
-   * Starts with the whole content of the store. If that is invalid, recovers the settings of a process that has seen every change.
-   * Resolves with the issues if there are no valid settings at all.
-   */
-  begin(stored: Stored, sources: RecoverySources): Promise<Refused | undefined> {
-    return this.#deciding.pass(() => this.#begin(stored, sources));
+  /** Starts with the whole content of the store, or with its valid part. Resolves with the issues if the process cannot start. */
+  begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Refused | undefined> {
+    return this.#deciding.pass(() => this.#begin(past, readEvidence));
   }
 
   decide(changes: Changes): Promise<void> {
@@ -135,16 +135,20 @@ export class ActiveSettings<T> {
     });
   }
 
-  async #begin(stored: Stored, sources: RecoverySources): Promise<Refused | undefined> {
-    const { layout } = this.#init;
+  async #begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Refused | undefined> {
+    const { layout, isAtomic } = this.#init;
+    const { stored } = past.now;
     const known = this.#isKnown ? this.#inUse : undefined;
     const whole = await this.validate(stored);
     const found =
       whole.issues === undefined
-        ? { inUse: stored, accepted: whole, refused: [] }
-        : await new Recovery({ ...sources, layout, known, validate: (content) => this.validate(content) }).run(stored);
-    if (found !== undefined) {
+        ? { inUse: stored, accepted: whole, refused: [], ignored: [] }
+        : await new Recovery({ past, evidence: await readEvidence(), layout, known, validate: (content) => this.validate(content) }).run();
+    const mixes = await past.usedBeside(found?.ignored ?? [], found?.inUse ?? stored);
+    const forbidden = isAtomic ? [...mixes.values()].flatMap((changes) => [...changes.keys()]) : [];
+    if (found !== undefined && forbidden.length === 0) {
       this.#actual = stored;
+      this.#mixes = mixes;
       this.#use(found.inUse, found.accepted, await this.#tried(found.inUse));
       this.#report(found.refused, whole.issues);
     } else {
@@ -152,7 +156,9 @@ export class ActiveSettings<T> {
       await this.#decide(differenceOf(this.#actual, stored));
     }
     this.#isKnown = this.accepted !== undefined;
-    return this.accepted === undefined ? (whole as Refused) : undefined;
+    if (forbidden.length === 0) return this.#isKnown ? undefined : (whole as Refused);
+    const reason = `the option atomic forbids using only the rest of that change (${pathsOf(forbidden)}), so correct or undo it`;
+    return { issues: [...(whole as Refused).issues, { path: [], reason, setting: undefined }] };
   }
 
   async #decide(changes: Changes): Promise<void> {
@@ -160,6 +166,7 @@ export class ActiveSettings<T> {
     this.#actual = withChanges(before, changes);
     const whole = await this.validate(this.#actual);
     if (whole.issues === undefined) {
+      this.#mixes = new Map();
       this.#use(this.#actual, whole, await this.#tried(this.#actual));
       this.#report([]);
       return;
@@ -168,6 +175,7 @@ export class ActiveSettings<T> {
     const withOnlyThese = withChanges(this.#inUse, changes);
     const result = this.#inUse === before ? whole : await this.validate(withOnlyThese);
     if (result.issues === undefined) {
+      this.#mixes = new Map([...this.#mixes].filter(([key]) => !changes.has(key)));
       this.#use(withOnlyThese, result, await this.#tried(withOnlyThese));
       this.#report(open, whole.issues);
     } else {
@@ -269,9 +277,13 @@ export class ActiveSettings<T> {
 
   /** Adds to the issue of a refused setting that the rest of its transaction is in use, if it is. */
   #withMix(issue: RefusedSetting): RefusedSetting {
-    const { key = '', revision } = issue.setting ?? {};
-    if (revision === undefined || this.#inUse.get(key)?.revision === revision) return issue;
-    const isMixed = this.#untried?.settings.some((setting) => setting.revision === revision);
-    return isMixed ? { ...issue, reason: `${issue.reason}; ${partlyUsed}` } : issue;
+    const used = [...(this.#mixes.get(issue.setting?.key ?? '') ?? [])].filter(([key, one]) => isSameWrite(one, this.#inUse.get(key)));
+    const mix = `this process uses the other settings of that change (${pathsOf(used.map(([key]) => key))})`;
+    return used.length === 0 ? issue : { ...issue, reason: `${issue.reason}; ${mix}, and may differ from those that ran when it was made` };
   }
+}
+
+function pathsOf(keys: readonly string[]): string {
+  const paths = [...new Set(keys)].map((key) => locate(key)?.rest);
+  return paths.slice(0, 50).join(', ') + (paths.length > 50 ? ` and ${paths.length - 50} more` : '');
 }

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from 'node:util';
 import {
   authorKeyOf,
   authorOf,
@@ -5,43 +6,21 @@ import {
   differenceOf,
   isAuthorKey,
   isSameWrite,
+  type Layers,
   type Layout,
   lastWriteOf,
   type Stored,
   type StoredKey,
   withChanges,
 } from '../storage/layout.ts';
+import type { Part, StorePast } from '../storage/store-past.ts';
+import type { Evidence } from '../storage/verdicts.ts';
 import { areRelated, type Setting } from '../values/setting.ts';
 import type { Accepted, Refused, RefusedSetting } from './schema-validator.ts';
 
-/** Number of settings from which a transaction that fills a layer counts as its first import. */
-const importSettingsMin = 5;
-
-/** History of the layers. */
-export interface Past {
-  /** Returns the contents before the latest transactions, newest first, as far as they can be read quickly. */
-  walk(): AsyncIterable<Stored>;
-  /** Resolves with undefined if the revision is compacted, or the store does not answer. */
-  at(revision: bigint): Promise<Stored | undefined>;
-}
-
-/** Transaction that the schema of this process refuses. */
-export interface RefusedChange {
-  readonly revision: bigint;
-  /** Content that includes the transaction. */
-  readonly stored: Stored;
-  readonly issues: readonly RefusedSetting[];
-}
-
-/** Resolves with whether the service accepted a transaction under an earlier schema, or with undefined if that is not known. */
-export type WasAccepted = (change: RefusedChange) => Promise<boolean | undefined>;
-
-export interface RecoverySources {
-  readonly past: Past;
-  readonly wasAccepted: WasAccepted;
-}
-
-export interface RecoveryInit<T> extends RecoverySources {
+export interface RecoveryInit<T> {
+  readonly past: StorePast;
+  readonly evidence: Evidence;
   readonly layout: Layout;
   /** Valid content that this process has used before, or has from its cache. */
   readonly known: Stored | undefined;
@@ -53,84 +32,115 @@ export interface Recovered<T> {
   readonly inUse: Stored;
   readonly accepted: Accepted<T>;
   readonly refused: readonly RefusedSetting[];
+  /** Transactions, or parts of them, that were left out. */
+  readonly ignored: readonly Part[];
 }
 
 /** Returns the changes that remove a suspect key from a content. */
-type Undo = (suspect: StoredKey, change: RefusedChange) => Promise<Changes>;
+type Undo = (suspect: StoredKey, stored: Stored, issues: readonly RefusedSetting[]) => Promise<Changes>;
 
 /** Finds the settings for a process that has missed changes, while the store is invalid. See "Coming late" in the design. */
 export class Recovery<T> {
   readonly #init: RecoveryInit<T>;
-  /** Results of `#maySplit`, by revision. */
-  readonly #splits = new Map<bigint, boolean>();
 
   constructor(init: RecoveryInit<T>) {
     this.#init = init;
   }
 
   /** Resolves with undefined if no valid settings can be found. */
-  async run(stored: Stored): Promise<Recovered<T> | undefined> {
-    const { past, validate, known } = this.#init;
-    const contents = [stored];
+  async run(): Promise<Recovered<T> | undefined> {
+    const { past, validate, known, evidence } = this.#init;
+    const { refused, isAssuming } = evidence;
+    const direct = !isAssuming && (await this.#repair(past.now.stored, { trusted: known, undo: this.#undo, isNamedOnly: true }));
+    if (direct && (await this.#explains(direct, refused))) return direct;
+    const contents = [past.now];
     for await (const earlier of past.walk()) {
       contents.unshift(earlier);
-      if ((await validate(earlier)).issues === undefined) break;
+      if (direct && refused.every((revision) => revision > earlier.revision)) break;
+      if ((await validate(earlier.stored)).issues === undefined) break;
     }
-    const byTransaction: Undo = (suspect, change) => this.#undoTransaction(suspect, change);
-    const byKey: Undo = async (suspect, { revision }) => undoOf([suspect.key], (await past.at(revision - 1n)) ?? known, revision);
+    const byKey: Undo = async ({ key, revision = 0n }) => undoOf([key], (await past.at(revision - 1n)) ?? known, revision);
     // Old contents may lack a required setting, as the empty one before the first transaction does.
-    for (const first of new Set([...contents.slice(0, 2), stored])) {
-      const repaired = (await this.#repair(first, known, byTransaction)) ?? (await this.#repair(first, known, byKey));
-      if (repaired !== undefined) return await this.#replay(repaired, contents.slice(contents.indexOf(first)));
+    for (const first of new Set([...contents.slice(0, 2), past.now])) {
+      for (const undo of [this.#undo, byKey]) {
+        const repaired = await this.#repair(first.stored, { trusted: known, undo });
+        if (repaired !== undefined)
+          return await this.#replay(await this.#withoutEarlier(repaired), contents.slice(contents.indexOf(first)));
+      }
     }
     return undefined;
   }
 
-  /** Decides on each transaction as a running process does. */
-  async #replay(start: Recovered<T>, contents: readonly Stored[]): Promise<Recovered<T>> {
-    const { layout, validate } = this.#init;
+  /** Returns whether a result lacks exactly the refused transactions, if there are any. A deletion leaves no key that would show it. */
+  async #explains({ inUse, ignored }: Recovered<T>, refused: readonly bigint[]): Promise<boolean> {
+    if (refused.length === 0) return true;
+    if (!isDeepStrictEqual(new Set(ignored.map(({ revision }) => revision)), new Set(refused))) return false;
+    const transactions = await Promise.all(refused.map((revision) => this.#init.past.changesAt(revision)));
+    return transactions.every((changes) => [...changes].every(([key, one]) => one !== undefined && !isSameWrite(one, inUse.get(key))));
+  }
+
+  /** Undoes the refused transactions before one that is still ignored. They look valid if their invalid values were overwritten. */
+  async #withoutEarlier(state: Recovered<T>): Promise<Recovered<T>> {
+    const { refused } = this.#init.evidence;
+    const open = state.ignored.filter(({ revision }) => refused.includes(revision));
+    let { inUse } = state;
+    for (const at of refused.filter((one) => open.some(({ revision }) => one < revision)).sort((one, other) => Number(other - one)))
+      inUse = withChanges(inUse, await this.#undo({ revision: at }, inUse, []));
+    const accepted = await this.#init.validate(inUse);
+    return accepted.issues === undefined ? { ...state, inUse, accepted } : state;
+  }
+
+  /** Applies each transaction: all of it if it is valid, nothing if it was refused, and otherwise its valid settings. */
+  async #replay(start: Recovered<T>, contents: readonly Layers[]): Promise<Recovered<T>> {
+    const { layout, validate, evidence } = this.#init;
     let state = start;
-    for (const [at, after] of contents.slice(1).entries()) {
-      const before = contents[at] as Stored;
+    for (const [at, { stored: after }] of contents.slice(1).entries()) {
+      const { stored: before, revision: previous } = contents[at] as Layers;
+      const revision = previous + 1n;
       const changes = differenceOf(before, after);
       const open = state.refused.filter(({ setting }) => !changes.has(setting?.key ?? ''));
       const { inUse } = state;
       const stored = withChanges(inUse, changes);
       const result = await validate(stored);
       if (result.issues === undefined) {
-        state = { inUse: stored, accepted: result, refused: open };
+        state = { ...state, inUse: stored, accepted: result, refused: open };
         continue;
       }
-      const { issues } = result;
-      const revision = lastWriteOf([...changes.values()].filter((one) => one !== undefined));
-      const split = (await this.#maySplit({ revision, stored, issues }, [...changes.keys()], before))
-        ? await this.#repair(stored, inUse, async ({ key }) => undoOf([key], inUse, revision))
-        : undefined;
-      state = { ...(split ?? state), refused: [...open, ...(split?.refused ?? blame(layout, issues, { before, after, changes }))] };
+      const split = evidence.wasRefused({ revision, changes, issues: result.issues })
+        ? undefined
+        : await this.#repair(stored, { trusted: inUse, undo: async ({ key }) => undoOf([key], inUse, revision) });
+      const refused = [...open, ...(split?.refused ?? blame(layout, result.issues, { before, after, changes }))];
+      const ignored = (split?.ignored ?? [{ changes }]).map((part) => ({ ...part, revision }));
+      state = { ...(split ?? state), refused, ignored: [...state.ignored, ...ignored] };
     }
     return state;
   }
 
   /**
-   * Undoes the keys that the issues name, or else the latest write, until the content is valid.
-   *
-   * @param trusted - valid content, whose keys cannot be at fault
+   * Undoes the keys that the issues name, or else the latest write, or else deletions, until the content is valid. The keys of the
+   * valid content `trusted` cannot be at fault.
    */
-  async #repair(content: Stored, trusted: Stored | undefined, undo: Undo): Promise<Recovered<T> | undefined> {
+  async #repair(content: Stored, how: { trusted: Stored | undefined; undo: Undo; isNamedOnly?: true }): Promise<Recovered<T> | undefined> {
     const { layout, validate } = this.#init;
+    const { trusted, undo, isNamedOnly } = how;
     /** Changes that were undone, by the revision of their transaction. */
     const undone = new Map<bigint, Changes[]>();
     let stored = content;
     let result = await validate(stored);
     while (result.issues !== undefined) {
       const { issues } = result;
-      const suspects = suspectsIn(stored, issues, trusted);
-      if (suspects.length === 0) return undefined;
+      const written = [...stored.values()].filter((one) => !isAuthorKey(one.key) && !isSameWrite(one, trusted?.get(one.key)));
+      const named = written.filter(({ key }) => issues.some(({ setting }) => setting?.key === key));
+      const last = lastWriteOf(written.length > 0 ? written : content.values());
+      const latest = written.filter(({ revision = 0n }) => revision === last);
+      const deleted = [...(trusted?.values() ?? [])].filter(({ key }) => !stored.has(key));
+      const suspects = (isNamedOnly ? [named] : [named, latest, deleted]).find((keys) => keys.length > 0);
+      if (suspects === undefined) return undefined;
       const undoing = new Map<string, StoredKey | undefined>();
       for (const suspect of suspects) {
         if (undoing.has(suspect.key)) continue;
-        const { revision = 0n } = suspect;
-        const changes = await undo(suspect, { revision, stored, issues });
+        const revision = suspects === deleted ? last : (suspect.revision ?? 0n);
+        const changes = suspects === deleted ? new Map([[suspect.key, suspect]]) : await undo(suspect, stored, issues);
         undone.set(revision, [...(undone.get(revision) ?? []), new Map([...changes.keys()].map((key) => [key, stored.get(key)]))]);
         for (const [key, old] of changes) undoing.set(key, old);
       }
@@ -138,9 +148,11 @@ export class Recovery<T> {
       result = await validate(stored);
     }
     // An issue without a path can have removed valid settings too. Tries each transaction again, oldest first, and then its parts.
-    const retries = [...undone].sort(([one], [other]) => Number(one - other)).map(([, parts]) => parts);
+    const retries = [...undone].sort(([one], [other]) => Number(one - other));
     const refused: RefusedSetting[] = [];
-    for (let parts = retries.shift(); parts !== undefined; parts = retries.shift()) {
+    const ignored: Part[] = [];
+    for (let retry = retries.shift(); retry !== undefined; retry = retries.shift()) {
+      const [revision, parts] = retry;
       const changes = new Map(parts.flatMap((part) => [...part]));
       const restored = withChanges(stored, changes);
       const again: Accepted<T> | Refused = await validate(restored);
@@ -148,43 +160,24 @@ export class Recovery<T> {
       if (again.issues === undefined) {
         stored = restored;
         result = again;
-      } else if (half > 0) retries.unshift(parts.slice(0, half), parts.slice(half));
-      else if ([...changes].some(([key, one]) => content.get(key) === one))
-        refused.push(...blame(layout, again.issues, { before: stored, after: content, changes }));
+      } else if (half > 0) retries.unshift([revision, parts.slice(0, half)], [revision, parts.slice(half)]);
+      else {
+        ignored.push({ revision, changes });
+        if ([...changes].some(([key, one]) => content.get(key) === one))
+          refused.push(...blame(layout, again.issues, { before: stored, after: content, changes }));
+      }
     }
-    return { inUse: stored, accepted: result, refused };
+    return { inUse: stored, accepted: result, refused, ignored };
   }
 
-  async #undoTransaction(suspect: StoredKey, change: RefusedChange): Promise<Changes> {
-    const { past, known } = this.#init;
-    const { revision, stored } = change;
-    const [before = known, after = stored] = await Promise.all([past.at(revision - 1n), past.at(revision)]);
-    // Without the old values, only a key that an issue names is singled out.
-    const isNamed = change.issues.some(({ setting }) => setting?.key === suspect.key);
-    if (before === undefined && isNamed) return undoOf([suspect.key], before, revision);
-    const deleted = [...(before?.values() ?? [])].filter(({ key, revision: writtenAt = 0n }) => {
-      // The author key of a deleted setting has the revision of the deletion. Without one, any transaction may have deleted it.
-      const authoredAt = after.get(authorKeyOf(key))?.revision ?? 0n;
-      return !after.has(key) && !stored.has(key) && (authoredAt <= writtenAt || authoredAt === revision);
-    });
-    const keys = [...writtenBy(change), ...deleted.map(({ key }) => key)];
-    return undoOf((await this.#maySplit(change, keys, before ?? olderPart(change))) ? [suspect.key] : keys, before, revision);
-  }
-
-  /** Returns whether the service has probably used a transaction, so that its valid settings must stay. */
-  async #maySplit(change: RefusedChange, keys: readonly string[], before: Stored): Promise<boolean> {
-    const { layout, wasAccepted } = this.#init;
-    const decided = this.#splits.get(change.revision);
-    if (decided !== undefined) return decided;
-    const changed = new Set(keys.filter((key) => !isAuthorKey(key)));
-    if (changed.size < 2 || change.revision === 0n) return false;
-    const layers = new Set(layout.settingsOf(change.stored).flatMap(({ key = '', layer }) => (changed.has(key) ? [layer] : [])));
-    const earlier = layout.settingsOf(before).filter(({ layer }) => layers.has(layer));
-    const isFirstImport = changed.size >= Math.max(importSettingsMin, earlier.length + 1) && ![...changed].some((key) => before.has(key));
-    const maySplit = (await wasAccepted(change)) ?? isFirstImport;
-    this.#splits.set(change.revision, maySplit);
-    return maySplit;
-  }
+  /** Undoes the whole transaction of a key if it was refused and its old values are known. Otherwise undoes only the key. */
+  readonly #undo = async ({ key, revision = 0n }: Partial<StoredKey>, stored: Stored, issues: Refused['issues']): Promise<Changes> => {
+    const { past, known, evidence } = this.#init;
+    const [before = known, changes] = await Promise.all([past.at(revision - 1n), past.changesAt(revision, known)]);
+    const isWhole = before !== undefined && evidence.wasRefused({ revision, changes, issues });
+    const others = isWhole ? [...changes.keys()].filter((other) => isSameWrite(changes.get(other), stored.get(other))) : [];
+    return undoOf(key === undefined ? others : [key, ...others], before, revision);
+  };
 }
 
 /** Attributes issues to the changed settings. The schema may have named another setting that conflicts with them. */
@@ -202,22 +195,6 @@ export function blame(
   });
   const all = [...written, ...removed];
   return issues.map((issue) => ({ ...issue, setting: all.find(({ path }) => areRelated(path, issue.path)) ?? all[0] ?? issue.setting }));
-}
-
-/** Returns the keys that the issues name. If they name none, returns the keys of the latest write. */
-function suspectsIn(stored: Stored, issues: readonly RefusedSetting[], trusted: Stored | undefined): readonly StoredKey[] {
-  const all = [...stored.values()].filter((one) => !isAuthorKey(one.key) && !isSameWrite(one, trusted?.get(one.key)));
-  const named = all.filter(({ key }) => issues.some(({ setting }) => setting?.key === key));
-  const last = lastWriteOf(all);
-  return named.length > 0 ? named : all.filter(({ revision = 0n }) => revision === last);
-}
-
-function writtenBy({ stored, revision }: RefusedChange): readonly string[] {
-  return [...stored.values()].filter((one) => one.revision === revision).map(({ key }) => key);
-}
-
-function olderPart({ stored, revision }: RefusedChange): Stored {
-  return new Map([...stored].filter(([, one]) => (one.revision ?? 0n) < revision));
 }
 
 /** Gives each key its value from before a revision, or deletes it. */

@@ -1,0 +1,317 @@
+// Tests of a process that starts, or catches up, while the store has an invalid setting.
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { type Config, type ConfigOptions, config } from '@conclave/recipes';
+import { type Client, ConclaveError, del, prefix, put } from '@conclave/sdk';
+import { cluster } from '@conclave/testing';
+import { ScratchDir } from '@conclave/testkit';
+import { map } from 'rxjs';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { z } from 'zod';
+
+const loose = z.object({ amount: z.number(), currency: z.string(), other: z.number().optional() });
+const strict = loose.extend({ currency: z.enum(['EUR', 'USD']) });
+const defaults = { amount: 1, currency: 'USD' };
+
+let c: Awaited<ReturnType<typeof cluster>>;
+let client: Client;
+beforeEach(async () => {
+  c = await cluster({ size: 1 });
+  client = await c.client();
+});
+afterEach(() => c.close());
+
+async function write(values: object): Promise<void> {
+  const keyOf = (path: string): string => `conclave/config/1/service/default/cart/${path}`;
+  const writes = Object.entries(values).map(([path, value]) =>
+    value === undefined ? del(keyOf(path)) : put(keyOf(path), JSON.stringify(value)),
+  );
+  await c.run(
+    client
+      .txn()
+      .then(...writes)
+      .commit(),
+  );
+  await c.advance(300);
+}
+
+async function open(options: Partial<ConfigOptions> = {}, own = client): Promise<Config<unknown>> {
+  const settings = await c.run(config(own, 'cart', { schema: strict, defaults, ...options }));
+  await c.advance(300);
+  return settings;
+}
+
+const isMixed = ({ state }: Config<unknown>): boolean => state.issues.some(({ reason }) => reason.includes('uses the other settings'));
+const priceOf = (settings: Config<unknown>): string => {
+  const { amount, currency } = settings.value as typeof defaults;
+  return `${amount} ${currency}${isMixed(settings) ? ', mixed' : ''}`;
+};
+
+describe('after a price of 10 EUR', () => {
+  const yen = { amount: 1_600, currency: 'YEN' };
+  beforeEach(() => write({ amount: 10, currency: 'EUR' }));
+
+  test.each([
+    ['a valid change', { amount: 12, currency: 'USD' }, '12 USD'],
+    ['a refused change', yen, '10 EUR'],
+    ['a refused change with a deletion', { amount: undefined, currency: 'YEN' }, '10 EUR'],
+  ])('a new process uses all or nothing of %s beside a process that reports', async (_, change, price) => {
+    await open({ report: true });
+    await write(change);
+    expect(priceOf(await open())).toBe(price);
+  });
+
+  test('a new process starts after a refused deletion', async () => {
+    await write({ amount: undefined });
+    expect(priceOf(await open({ defaults: {} }))).toBe('10 EUR');
+  });
+
+  test('a refused change stays unused behind more changes than a start replays', async () => {
+    await open({ report: true });
+    await write(yen);
+    for (let other = 1; other <= 55; other++) await write({ other });
+    expect((await open()).value).toEqual({ amount: 10, currency: 'EUR', other: 55 });
+  });
+
+  test('after a compaction, only a process without the old values uses a mix, and reports it', async () => {
+    const away = await c.client();
+    const running = await open({}, away);
+    c.isolate(away);
+    c.disconnect(away);
+    for (const change of [yen, { other: 1 }]) await write(change);
+    await c.compact();
+    c.heal();
+    await c.until(() => running.state.issues.length > 0);
+    expect(running.value).toEqual({ amount: 10, currency: 'EUR', other: 1 });
+    expect(priceOf(await open())).toBe('1600 USD, mixed');
+  });
+
+  test.each(['process', 'process without a report', 'cache'])(
+    'a stricter schema keeps the rest of a change that an earlier %s has accepted',
+    async (witness) => {
+      using dir = new ScratchDir('recovery');
+      const cache = witness === 'cache' ? join(dir.path, 'cache.json') : undefined;
+      const earlier = await open({ schema: loose, cache, report: witness === 'process' });
+      await write(yen);
+      if (witness !== 'process') await c.run(earlier.close());
+      await using settings = await open({ cache });
+      expect(priceOf(settings)).toBe('1600 EUR, mixed');
+    },
+  );
+
+  test.each(['deadline-exceeded', 'unavailable', 'permission-denied', 'compacted'] as const)(
+    'a stricter schema keeps the rest if reading the reports fails with %s',
+    async (code) => {
+      await open({ schema: loose, report: true });
+      await write(yen);
+      const list = () => Promise.reject(new ConclaveError({ code, message: 'the read failed', outcome: 'not-applied' }));
+      expect(priceOf(await open({}, Object.assign(await c.client(), { list })))).toBe('1600 EUR, mixed');
+    },
+  );
+
+  /** Removes the fields that a report of 0.5.0 does not have. */
+  async function ageReports(): Promise<void> {
+    const { kvs } = await c.run(client.list(prefix('conclave/config/1/process/')));
+    for (const { key, value } of kvs.filter((one) => !one.key.endsWith('/layers')))
+      await c.run(client.put(key, JSON.stringify({ ...JSON.parse(value), verdicts: undefined, firstRevision: undefined })));
+  }
+
+  test.each([yen, { amount: undefined, currency: 'YEN' }])('the issue names the rest of the change %j', async (change) => {
+    await write(change);
+    await write({ currency: 'JPY' });
+    expect((await open()).state.issues).toMatchObject([{ path: 'currency', reason: expect.stringContaining('that change (amount)') }]);
+  });
+
+  test('a setting that has become required returns without the rest of the change that deleted it', async () => {
+    await write({ amount: undefined, currency: 'USD' });
+    expect(priceOf(await open({ defaults: {} }))).toBe('10 USD, mixed');
+  });
+
+  test.each([
+    ['a refusal', [strict], '10 EUR'],
+    ['an acceptance', [loose], '1600 EUR, mixed'],
+    ['an acceptance beside a refusal', [loose, strict], '1600 EUR, mixed'],
+  ])('%s outlasts rolling deploys', async (_, schemas, price) => {
+    const first = [];
+    for (const schema of schemas) first.push(await open({ schema, report: true }));
+    await write(yen);
+    let running = first[0] as Config<unknown>;
+    for (let deploy = 0; deploy < 3; deploy++) {
+      const next = await open({ report: true });
+      expect(priceOf(next)).toBe(price);
+      await c.run(running.close());
+      running = next;
+    }
+  });
+
+  test('a looser schema that has started after a refusal does not outweigh it', async () => {
+    await open({ report: true });
+    await write(yen);
+    await open({ schema: loose, report: true });
+    expect(priceOf(await open())).toBe('10 EUR');
+  });
+
+  test.each([
+    ['before', '10 EUR'],
+    ['after', '1600 EUR, mixed'],
+  ])('beside a report of 0.5.0 from %s the change, the price is %s', async (when, price) => {
+    if (when === 'after') await write(yen);
+    await open({ report: true });
+    if (when === 'before') await write(yen);
+    await ageReports();
+    expect(priceOf(await open())).toBe(price);
+  });
+
+  test.each([false, true])('a refusal ends once a correction has put its change into use (report of 0.5.0: %s)', async (isOld) => {
+    await open({ report: true });
+    await write({ ...yen, other: 80 });
+    await write({ currency: 'USD' });
+    if (isOld) await ageReports();
+    expect(priceOf(await open({ schema: strict.extend({ other: z.number().max(50).optional() }) }))).toBe('1600 USD, mixed');
+  });
+
+  test.each([
+    ['has seen the refusal', '10 EUR', {}],
+    ['has seen a refusal that is now compacted', '10 EUR', { isCompacted: true }],
+    ['has seen the refusal beside an acceptance', '1600 EUR, mixed', { isAccepted: true }],
+    ['is older than the change', '1600 EUR, mixed', { isStale: true }],
+    ['comes from 0.5.0 and lacks the change', '10 EUR', { isOld: true }],
+    ['comes from 0.5.0 and lacks an accepted change', '1600 EUR, mixed', { isOld: true, isAccepted: true }],
+  ])('with a cache that %s, each restart has %s', async (_, price, facts) => {
+    using dir = new ScratchDir('recovery');
+    const cache = join(dir.path, 'cache.json');
+    if ('isAccepted' in facts) await open({ schema: loose, report: true });
+    const first = await open({ cache });
+    if ('isStale' in facts) await c.run(first.close());
+    await write(yen);
+    await c.run(first.close());
+    await write({ other: 1 });
+    if ('isCompacted' in facts) await c.compact();
+    if ('isOld' in facts) writeFileSync(cache, JSON.stringify({ ...JSON.parse(readFileSync(cache, 'utf8')), verdicts: undefined }));
+    for (let restart = 0; restart < 2; restart++) {
+      await using settings = await open({ cache });
+      expect(priceOf(settings)).toBe(price);
+    }
+  });
+
+  test('a cache keeps a refused change out after its invalid value was overwritten and compacted', async () => {
+    using dir = new ScratchDir('recovery');
+    const cache = join(dir.path, 'cache.json');
+    const first = await open({ cache });
+    for (const change of [yen, { currency: 'JPY' }, { other: 1 }]) await write(change);
+    await c.run(first.close());
+    await c.compact();
+    await using settings = await open({ cache });
+    expect(priceOf(settings)).toBe('10 EUR');
+  });
+
+  test.each([false, true])('a start does not read the changes since an old invalid one (report: %s)', async (report) => {
+    await open({ report });
+    await write(yen);
+    for (let other = 1; other <= 30; other++) await write({ other });
+    let calls = 0;
+    const counted = await c.client({
+      middleware: [
+        (_, next) => {
+          calls++;
+          return next();
+        },
+      ],
+    });
+    await open({}, counted);
+    expect(calls).toBeLessThanOrEqual(15);
+  });
+
+  describe('with the option atomic', () => {
+    test.each([false, true])('a process does not start with part of a change (cache: %s)', async (hasCache) => {
+      using dir = new ScratchDir('recovery');
+      const options = { atomic: true, cache: hasCache ? join(dir.path, 'cache.json') : undefined };
+      await c.run((await open(options)).close());
+      await write(yen);
+      const error = { code: 'invalid-value', message: expect.stringMatching(/currency.*atomic.*\(amount\)/) };
+      await expect(open(options)).rejects.toMatchObject(error);
+      await c.compact();
+      await expect(open(options)).rejects.toMatchObject(error);
+    });
+
+    test.each([
+      ['a single invalid setting', { currency: 'YEN', 'currency/by': 'ada' }, false],
+      ['a change without a valid setting', { amount: 'many', currency: 'YEN' }, false],
+      ['a change that was refused', yen, true],
+    ])('a process starts beside %s', async (_, change, report) => {
+      await open({ report });
+      await write(change);
+      expect(priceOf(await open({ atomic: true }))).toBe('10 EUR');
+    });
+
+    test('a lazy process keeps its settings until the change is corrected', async () => {
+      await write(yen);
+      const settings = await open({ atomic: true, lazy: true });
+      expect(priceOf(settings)).toBe('1 USD');
+      expect(settings.state.issues).toMatchObject([{ path: 'currency' }]);
+      await write({ currency: 'EUR' });
+      expect(priceOf(settings)).toBe('1600 EUR');
+    });
+  });
+
+  test('a process that overrides the invalid value does not count as having accepted it', async () => {
+    await c.run(client.put('conclave/config/1/instance/default/cart/7/currency', 'USD'));
+    await open({ report: true });
+    await open({ instance: '7', report: true });
+    await write(yen);
+    expect(priceOf(await open())).toBe('10 EUR');
+  });
+});
+
+test('a refused first change is ignored as a whole, unless that leaves no valid settings', async () => {
+  await open({ report: true });
+  await write({ amount: 1_600, currency: 'YEN' });
+  expect(priceOf(await open())).toBe('1 USD');
+  expect(priceOf(await open({ defaults: { currency: 'USD' } }))).toBe('1600 USD, mixed');
+});
+
+describe('a large first import', () => {
+  const all = <T>(value: T) => Object.fromEntries(Array.from({ length: 30 }, (_, at) => [`n${at}`, value]));
+  const options = { schema: z.strictObject(all(z.number().max(10))), defaults: all(0) };
+
+  test.each([
+    ['a value', { n7: 11 }, { n7: 0 }],
+    ['a name', { legacy: 1 }, {}],
+  ])('stays in use if a stricter schema refuses %s', async (_, invalid, instead) => {
+    await write({ ...all(5), ...invalid });
+    const settings = await open(options);
+    expect(settings.value).toEqual({ ...all(5), ...instead });
+    expect(isMixed(settings)).toBe(true);
+    await c.compact();
+    expect((await open(options)).value).toEqual(settings.value);
+  });
+
+  test('is not used if a running process reports that it has refused it', async () => {
+    await open({ ...options, report: true });
+    await write({ ...all(5), n7: 11 });
+    expect((await open(options)).value).toEqual(all(0));
+  });
+});
+
+test('a view marks the last change of each transaction, also if several arrive together', async () => {
+  const away = await c.client();
+  const changes = c.record((await c.run(away.view(prefix('conclave/')))).changes());
+  c.isolate(away);
+  c.disconnect(away);
+  for (const change of [defaults, { other: 1 }]) await write(change);
+  c.heal();
+  await c.until(() => changes.values.length === 3);
+  expect(changes.values).toMatchObject([false, true, true].map((endsRevision) => ({ endsRevision })));
+});
+
+test('a transaction is one change with the client of an earlier release, whose views have no marks', async () => {
+  const openView = client.view.bind(client);
+  const view = async (...given: Parameters<typeof openView>) => {
+    const opened = await openView(...given);
+    const unmarked = opened.changes().pipe(map((change) => ({ ...change })));
+    return Object.assign(opened, { changes: () => unmarked });
+  };
+  const prices = c.record((await open({}, Object.assign(client, { view }))).select((all) => all));
+  await write({ amount: 10, currency: 'EUR' });
+  expect(prices.values).toEqual([defaults, { amount: 10, currency: 'EUR' }]);
+});

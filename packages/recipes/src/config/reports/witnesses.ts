@@ -1,0 +1,65 @@
+import { isConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
+import { isAuthorKey, isSameWrite, locate, pathIn, prefixBelow, type Stored } from '../storage/layout.ts';
+import type { Witnesses } from '../storage/verdicts.ts';
+import { areRelated } from '../values/setting.ts';
+import { type ReportedProcess, refusalsMax, reportsIn } from './report.ts';
+
+/**
+ * Reads how the running processes of a service have decided. Resolves with undefined if the store does not answer.
+ *
+ * @param stored - present content of the layers
+ */
+export async function readWitnesses(client: Namespace, names: readonly string[], stored: Stored): Promise<Witnesses | undefined> {
+  const read = (kind: string): Promise<readonly KeyValue[] | undefined> =>
+    client.list(prefix(prefixBelow(kind, names.slice(0, 2)))).then(
+      ({ kvs }) => kvs,
+      // Reports are optional, and so is the permission to read them.
+      (error: unknown) => (isConclaveError(error, 'permission-denied') || isConclaveError(error, 'compacted') ? [] : undefined),
+    );
+  const [reports, instances = []] = await Promise.all([read('process'), read('instance')]);
+  if (reports === undefined) return undefined;
+  const all = reportsIn(reports, [])[0]?.processes ?? [];
+  return {
+    refused: all.flatMap((one) => refusedBy(one, false)),
+    verdictOn({ revision, changes, issues }) {
+      const isForInstance = [...changes.keys()].some((key) => locate(key)?.place.layer === 'instance');
+      const isReplaced = ![...changes].some(([key, one]) => !isAuthorKey(key) && isSameWrite(one, stored.get(key)));
+      const processes = all.filter((one) => BigInt(one.revision) >= revision && (!isForInstance || one.instance === names[2]));
+      const users = processes.filter(
+        (one) =>
+          !mayIgnore(one, revision, isReplaced) &&
+          !overriddenBy(one, isForInstance ? [] : instances).some((path) => issues.some((issue) => areRelated(issue.path, pathIn(path)))),
+      );
+      if (users.some((one) => ranAt(one, revision)) || processes.some((one) => one.verdicts?.get(revision) === 'accepted'))
+        return 'accepted';
+      if (processes.some((one) => refusedBy(one, isReplaced).includes(revision))) return 'refused';
+      return users.some(({ refusals }) => !refusals.some(({ isOpen }) => isOpen)) ? 'used' : undefined;
+    },
+  };
+}
+
+function ranAt({ firstRevision, createdAt }: ReportedProcess, revision: bigint): boolean {
+  return BigInt(firstRevision ?? createdAt) < revision;
+}
+
+/** Returns the revisions that a process knows to have been refused when they were written. */
+function refusedBy(process: ReportedProcess, includesReplaced: boolean): readonly bigint[] {
+  const { verdicts, refusals } = process;
+  if (verdicts !== undefined) return [...verdicts.keys()].filter((revision) => verdicts.get(revision) === 'refused');
+  const revisions = refusals.filter(({ isOpen }) => isOpen || includesReplaced).map(({ revision }) => BigInt(revision));
+  return revisions.filter((revision) => ranAt(process, revision));
+}
+
+/** Returns whether a process lists a transaction as refused, or has no room left to list it. */
+function mayIgnore({ verdicts, refusals }: ReportedProcess, revision: bigint, isReplaced: boolean): boolean {
+  // A closed refusal of a transaction that is still in the store means that a correction has put the rest into use.
+  const since = refusals.filter((one) => BigInt(one.revision) >= revision && (one.isOpen || isReplaced));
+  return verdicts?.has(revision) === true || since.length >= refusalsMax || since.some((one) => BigInt(one.revision) === revision);
+}
+
+/** Returns the paths at which a process has values of its own, which would hide an invalid one. */
+function overriddenBy({ layers, instance }: ReportedProcess, instances: readonly KeyValue[]): readonly string[] {
+  const local = layers.filter(({ layer }) => layer === 'env' || layer === 'secret-file').map(({ path }) => path);
+  const stored = instances.flatMap(({ key }) => locate(key) ?? []).filter(({ place }) => place.names[2] === instance);
+  return [...local, ...stored.map(({ rest }) => rest)];
+}
