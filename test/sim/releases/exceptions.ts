@@ -23,7 +23,7 @@ export const exceptions: readonly Exception[] = [
   {
     than: '0.4.0',
     cells: /a follower freezes, light load/,
-    bounds: { 'failed calls': 0, 'until all is well, ms': 0 },
+    bounds: { 'failed calls': 4, 'until all is well, ms': 8_000 },
     reason: 'Locks no longer pass through followers, so a plain write is more often the first call of its client to meet a frozen one.',
   },
 ];
