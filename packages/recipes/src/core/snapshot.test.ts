@@ -132,3 +132,14 @@ test('select emits rather than call a method that does more than return a field'
   expect(await emitted((digit) => new Audited(digit))).toEqual(['other', 'own']);
   expect(Audited.reads).toBe(0);
 });
+
+test('select reads the source of a class once for all its instances', async () => {
+  let reads = 0;
+  class Counted extends Open {}
+  Counted.toString = () => {
+    reads++;
+    return 'class {}';
+  };
+  expect(await emitted((digit) => [new Counted(digit), new Counted(digit)])).toEqual(['own']);
+  expect(reads).toBe(1);
+});

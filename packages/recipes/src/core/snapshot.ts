@@ -5,6 +5,8 @@ import type { Feed, LiveValue, Namespace } from '@conclave/sdk';
 
 const depthMax = 100;
 const snapshots = new WeakMap<object, unknown>();
+/** Results of `readersOf`, because settings can have many instances of a class with a long source. */
+const classReaders = new WeakMap<object, readonly (Reader | undefined)[]>();
 /** Kinds whose hidden state `isDeepStrictEqual` compares. */
 const comparableKinds = [ArrayBuffer.isView, isAnyArrayBuffer, isBoxedPrimitive, isKeyObject, isNativeError, isRegExp];
 /** Finds the private fields in the source of a class, and the WeakMaps in which compilers keep them. */
@@ -41,6 +43,7 @@ export function snapshotOf(value: unknown, depthLeft: number = depthMax): unknow
   return snapshots.get(value);
 }
 
+type Reader = () => unknown;
 type Copy = (part: unknown) => unknown;
 
 function copyOf(value: object, copy: Copy): unknown {
@@ -87,12 +90,8 @@ function builtInStateOf(value: object): unknown {
 function instanceStateOf(value: object, copy: Copy): unknown {
   const privateFields: unknown[] = [];
   for (let prototype = Object.getPrototypeOf(value); !isRoot(prototype); prototype = Object.getPrototypeOf(prototype)) {
-    const source = Object.hasOwn(prototype, 'constructor') ? String(prototype.constructor) : '';
-    if (source.includes('[native code]')) return Symbol();
-    const methods = namesIn(source, privateMethod);
-    for (const name of new Set(namesIn(source, privateField))) {
-      if (methods.includes(name)) continue;
-      const read = readerOf(prototype, name);
+    if (!classReaders.has(prototype)) classReaders.set(prototype, readersOf(prototype));
+    for (const read of classReaders.get(prototype) ?? []) {
       if (read === undefined) return Symbol();
       privateFields.push(copy(read.call(value)));
     }
@@ -100,8 +99,17 @@ function instanceStateOf(value: object, copy: Copy): unknown {
   return privateFields.length + Object.keys(value).length === 0 ? Symbol() : [fieldsOf(value, copy), privateFields];
 }
 
+/** Returns a reader for each private field of a class, and undefined for state that cannot be read. */
+function readersOf(prototype: object): readonly (Reader | undefined)[] {
+  const source = Object.hasOwn(prototype, 'constructor') ? String(prototype.constructor) : '';
+  if (source.includes('[native code]')) return [undefined];
+  const methods = namesIn(source, privateMethod);
+  const fields = [...new Set(namesIn(source, privateField))].filter((name) => !methods.includes(name));
+  return fields.map((name) => readerOf(prototype, name));
+}
+
 /** Returns a getter or method that only returns a private field. Any other may have effects, or mask the value. */
-function readerOf(prototype: object, field: string): (() => unknown) | undefined {
+function readerOf(prototype: object, field: string): Reader | undefined {
   return Reflect.ownKeys(prototype)
     .map((name) => Object.getOwnPropertyDescriptor(prototype, name))
     .map((member) => member?.get ?? member?.value)
