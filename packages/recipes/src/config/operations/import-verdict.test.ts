@@ -208,3 +208,11 @@ test('forces only an explicit null, and only above names that merely look secret
   await load('oauth: null', { force: true });
   expect(settings.value).toEqual({ oauth: null, db: { login: 'b' } });
 });
+
+test('protects a change that the journal lacks after taking back its replacement', async () => {
+  const { c, load, start } = await setUp();
+  const { client } = await start();
+  await c.run(client.put('conclave/config/1/service/default/cart/amount', '5'));
+  await expect(load(yen, { overwrite: true })).rejects.toMatchObject(failure(/taken back/));
+  await expect(load(corrected)).rejects.toMatchObject(failure(/amount/, 'conflict'));
+});

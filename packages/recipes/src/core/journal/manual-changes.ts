@@ -59,7 +59,7 @@ export async function manualChanges(
   for (const [key, all] of eventsByKey) {
     all.sort((one, other) => Number(other.revision - one.revision));
     const { modRevision, value = null } = now.keys.get(key) ?? {};
-    const { events, written } = withoutTakenBack(all, modRevision);
+    const { events, written } = withoutTakenBack(all, modRevision, value);
     if (isImported(events, written, value) || (events.length === 0 && written === undefined)) continue;
     const last = events.find(({ edit }) => edit !== undefined);
     if (last !== undefined && (written === undefined ? last.edit?.value === null : written === last.revision)) {
@@ -74,14 +74,16 @@ export async function manualChanges(
 function withoutTakenBack(
   all: readonly KeyEvent[],
   modRevision: bigint | undefined,
+  value: string | null,
 ): { readonly events: readonly KeyEvent[]; readonly written: bigint | undefined } {
   const undos = all.filter(({ entry }) => entry.action === 'import' && entry.undoes !== null);
   const skipped = new Set(undos.flatMap(({ revision, entry }) => [`${revision}`, entry.undoes]));
   // A later adoption names the revision of the undo.
   const isRestored = all[0] === undos[0] && modRevision !== undefined && undos[0]?.revision === modRevision;
   const events = all.filter(({ revision }) => !skipped.has(`${revision}`));
-  if (!isRestored) return { events, written: modRevision };
-  const { adoptedRevision = '', revision = 0n } = events[0] ?? {};
+  const { adoptedRevision = '', revision = 0n, edit } = events[0] ?? {};
+  const isUnrecorded = edit?.hidden === null && edit.value !== value;
+  if (!isRestored || isUnrecorded) return { events, written: modRevision };
   return { events, written: /^\d+$/.test(adoptedRevision) ? BigInt(adoptedRevision) : revision };
 }
 
