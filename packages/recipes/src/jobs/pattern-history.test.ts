@@ -14,14 +14,15 @@ async function fleet(missed: ScheduleOptions['missed']) {
   const warnings: string[] = [];
   const warn = ({ code }: { code?: string }): void => void (code && warnings.push(code));
   const advanceTo = (at: number): Promise<void> => c.advance(start + at * minute - c.runtime.wall());
-  const join = async (at: number, minutes: string, options: ScheduleOptions = {}) => {
+  const join = async (at: number, minutes: string | Date, options: ScheduleOptions = {}) => {
     await advanceTo(at);
     const client = await c.client({ log: { debug() {}, info() {}, warn, error: warn } });
     const body = (_: unknown, dueAt: Date): void => void ran.push((dueAt.getTime() - start) / minute);
-    const job = await c.run(schedule(client, 'job', `${minutes} * * * *`, { missed, ttlSeconds: 60, ...options }, body));
+    const pattern = typeof minutes === 'string' ? `${minutes} * * * *` : minutes;
+    const job = await c.run(schedule(client, 'job', pattern, { missed, ttlSeconds: 60, ...options }, body));
     return { client, job, crashAt: (end: number) => advanceTo(end).then(() => c.crash(client)) };
   };
-  const live = async (from: number, to: number, minutes: string): Promise<void> => (await join(from, minutes)).crashAt(to);
+  const live = async (from: number, to: number, minutes: string | Date): Promise<void> => (await join(from, minutes)).crashAt(to);
   return { c, ran, warnings, advanceTo, join, live, [Symbol.asyncDispose]: () => c.close() };
 }
 
@@ -64,6 +65,16 @@ describe.each(['last', 'all'] as const)('with missed: %s', (missed) => {
     await f.c.run((await f.join(6.7, '6')).job.resume());
     await f.advanceTo(7);
     expect(f.ran).toEqual(missed === 'all' ? [1, 2, 4] : [4]);
+  });
+
+  test.each([
+    ['postponed after it was missed', 1, 3],
+    ['moved to a time before the deploy', 30, 2],
+  ])('a date that is %s runs once', async (_, old, moved) => {
+    await using f = await fleet(missed);
+    await f.live(0.5, 0.6, new Date(start + old * minute));
+    await f.live(2.5, 3.5, new Date(start + moved * minute));
+    expect(f.ran).toEqual([moved]);
   });
 
   test('old and new processes that start in turns run no past time', async () => {

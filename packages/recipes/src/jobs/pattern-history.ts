@@ -35,6 +35,8 @@ export class PatternHistory {
   /** Takes the former patterns from the keys. If the stored pattern is another one, it ends at the start of this process. */
   start({ record, definition, former }: StoredJob, startedAt: number): void {
     if (record === undefined || definition === undefined) return;
+    // A job with a date runs once. Making up for its old date would run a postponed job early, and twice.
+    if (isDate(definition) && isDate(this.#own)) return;
     const last = lastOf(record);
     const replaced = isSamePattern(definition, this.#own) ? [] : [{ ...definition, from: former.at(-1)?.to ?? last, to: startedAt }];
     const periods = [...former, ...replaced]
@@ -66,6 +68,10 @@ export class PatternHistory {
   get #periods(): Period[] {
     return [...this.#former, { timetable: this.#timetable, from: this.#former.at(-1)?.to ?? 0, to: Number.POSITIVE_INFINITY }];
   }
+}
+
+function isDate({ pattern }: Pattern): boolean {
+  return /^\d{4}-\d\d-\d\d/.test(pattern);
 }
 
 function firstIn({ timetable, from, to }: Period, after: number): number | undefined {
