@@ -2,6 +2,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type Config, type ConfigOptions, config } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
 import { type Client, ConclaveError, del, prefix, put } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
@@ -59,6 +60,17 @@ describe('after a price of 10 EUR', () => {
     await open({ report: true });
     await write(change);
     expect(priceOf(await open())).toBe(price);
+  });
+
+  test.each([
+    ['before', ['amount', 'currency']],
+    ['after', ['currency']],
+  ])('the overview marks the settings that a process ignores which has started %s the change', async (when, paths) => {
+    if (when === 'before') await open({ report: true });
+    await write(yen);
+    if (when === 'after') await open({ report: true });
+    const { settings } = await c.run(operations(client).config.get({ service: 'cart' }));
+    expect(settings.filter(({ origins }) => origins.some(({ refusedBy }) => refusedBy > 0)).map(({ path }) => path)).toEqual(paths);
   });
 
   test('a new process starts after a refused deletion', async () => {

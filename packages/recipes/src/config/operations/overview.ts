@@ -99,7 +99,7 @@ export class Overview {
   readonly #processes: readonly ReportedProcess[];
   readonly #sample;
   readonly #version;
-  /** Number of processes that refuse a change, by its revision. */
+  /** Number of processes that refuse a stored setting, by its key. */
   readonly #refusals = new Map<string, number>();
 
   constructor(init: OverviewInit) {
@@ -112,8 +112,8 @@ export class Overview {
     this.#processes = processes.filter(({ instance }) => (place.names[2] ?? instance) === instance);
     this.#sample = this.#processes[0] ?? processes[0] ?? versions[0];
     this.#version = versions.find(({ version }) => version === this.#sample?.version);
-    for (const { revision, isOpen } of this.#processes.flatMap(({ refusals }) => refusals))
-      if (isOpen) this.#refusals.set(revision, (this.#refusals.get(revision) ?? 0) + 1);
+    for (const process of this.#processes)
+      for (const key of this.#keysRefusedBy(process)) this.#refusals.set(key, (this.#refusals.get(key) ?? 0) + 1);
   }
 
   async settings(): Promise<Omit<EffectiveSettings, keyof Listing>> {
@@ -227,7 +227,25 @@ export class Overview {
     const hidden = setting.hidden ?? (isSecret && !reveal ? 'secret' : null);
     const { by = null, at = null, reason = null } = authorshipOf(this.#stored, setting);
     const made = { key: key ?? null, revision: revision?.toString() ?? null, by, at, reason };
-    return { layer, value: hidden === null ? plain(value) : null, hidden, ...made, refusedBy: this.#refusals.get(`${revision}`) ?? 0 };
+    return {
+      layer,
+      value: hidden === null ? plain(value) : null,
+      hidden,
+      ...made,
+      refusedBy: (revision === undefined ? undefined : this.#refusals.get(key ?? '')) ?? 0,
+    };
+  }
+
+  /** A process that knows of no refusal at the time of a change ignores only its invalid settings. */
+  #keysRefusedBy({ refusals, verdicts }: ReportedProcess): string[] {
+    return refusals.flatMap(({ revision, isOpen, issues }) => {
+      if (!isOpen) return [];
+      const at = BigInt(revision);
+      const keys = [...this.#stored.values()].filter((one) => one.revision === at).map(({ key }) => key);
+      if (verdicts === undefined || (verdicts.get(at) ?? 'accepted') !== 'accepted') return keys;
+      const named = keys.filter((key) => issues.some(({ path }) => `${path}.`.startsWith(`${locate(key)?.rest}.`)));
+      return named.length > 0 ? named : keys;
+    });
   }
 
   #assertSpelling(whole: unknown, path: readonly string[]): void {
