@@ -6,7 +6,7 @@ export type { ConfigChange } from './config/storage/history.ts';
 export type { ConfigState } from './config/validation/active-settings.ts';
 export type { ConfigIssue } from './config/validation/schema-validator.ts';
 export type { ConfigLayer, ConfigOrigin, PartialSettings, SettingPath, SettingValue, StoredLayer } from './config/values/setting.ts';
-export type { StartOptions } from './core/arguments.ts';
+export type { BodyArguments, StartOptions } from './core/arguments.ts';
 export type { RecipeErrorCode } from './core/errors.ts';
 export type { Health, HealthTiming } from './core/health-checker.ts';
 export type { ProcessInfo } from './core/identity.ts';

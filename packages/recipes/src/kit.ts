@@ -4,7 +4,7 @@ export { type Barrier, type BarrierOptions, barrier } from './barrier/barrier.ts
 export { type Latch, type LatchOptions, type LatchParticipant, latch } from './barrier/latch.ts';
 export type { BarrierState } from './barrier/membership.ts';
 export type { BarrierWaitOptions } from './barrier/waiting.ts';
-export type { StartOptions } from './core/arguments.ts';
+export type { BodyArguments, StartOptions } from './core/arguments.ts';
 export type { CallOptions } from './core/options.ts';
 export { type Counter, type CounterCallOptions, type CounterOptions, counter } from './counter/counter.ts';
 export { type Ids, type IdsOptions, ids } from './counter/ids.ts';

@@ -19,7 +19,7 @@ export function trimAddress(text: string): string {
 }
 
 /** Returns a warning if the namespace has a character that was most likely not meant. */
-export function objectionToNamespace(where: string | ConnectOptions, { namespace }: ConnectOptions): string | undefined {
+export function objectionToNamespace(where: string | ConnectOptions | undefined, { namespace }: ConnectOptions): string | undefined {
   if (typeof namespace !== 'string') return undefined;
   const path = typeof where === 'string' ? /^etcd:\/\/[^/?]*(\/[^?]+)/i.exec(trimAddress(where))?.[1] : undefined;
   if (!(path === undefined ? strayInOption.test(namespace) : strayInPath.test(path))) return undefined;

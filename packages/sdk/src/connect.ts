@@ -9,7 +9,7 @@ import { notForgotten } from './forgotten-await.ts';
  *
  * In a URL, encode the characters `/ ? # @ : % ,` of user, password and namespace with `encodeURIComponent`. The parameters
  * `tls`, `ca`, `pin`, `cert`, `key`, `servername` and `deadlineMs` set the options of the same name. Pass further options as the
- * second argument; an option that the URL already sets is rejected.
+ * second argument; an option that the URL already sets is rejected. So is a URL that is undefined, such as an unset environment variable.
  *
  * @throws ConclaveError `unavailable` when no endpoint could be reached within `deadlineMs`, `authentication-failed` when the
  * server rejects the credentials, `invalid-argument`, `cancelled`
@@ -25,14 +25,14 @@ import { notForgotten } from './forgotten-await.ts';
  * ```
  */
 export function connect(options: ConnectOptions): Promise<Client>;
-export function connect(url: string, options?: ConnectOptions): Promise<Client>;
+export function connect(url: string | undefined, options?: ConnectOptions): Promise<Client>;
 // Repeats the first overload: calls match the first one that fits, but `Parameters<typeof connect>` and mocks use the last.
 export function connect(options: ConnectOptions): Promise<Client>;
-export function connect(where: string | ConnectOptions, options?: ConnectOptions): Promise<Client> {
+export function connect(where: string | ConnectOptions | undefined, options?: ConnectOptions): Promise<Client> {
   return notForgotten(dial(where, options));
 }
 
-async function dial(where: string | ConnectOptions, options: ConnectOptions | undefined): Promise<Client> {
+async function dial(where: string | ConnectOptions | undefined, options: ConnectOptions | undefined): Promise<Client> {
   try {
     const open = loaded ?? (await load());
     return await open(where, options);
@@ -55,7 +55,7 @@ export async function preload(): Promise<void> {
   await load();
 }
 
-type Open = (where: string | ConnectOptions, options: ConnectOptions | undefined) => Promise<Client>;
+type Open = (where: string | ConnectOptions | undefined, options: ConnectOptions | undefined) => Promise<Client>;
 
 let loaded: Open | undefined;
 

@@ -34,7 +34,7 @@ const syncFloorMs = 1_000;
 const clusterReplyMs = 100;
 
 /** Implements `connect`. Lives in its own file so that importing the package does not load the client. */
-export async function openClient(where: string | ConnectOptions, more: ConnectOptions | undefined): Promise<Client> {
+export async function openClient(where: string | ConnectOptions | undefined, more: ConnectOptions | undefined): Promise<Client> {
   const options = optionsOf(where, more ?? {});
   const source = sourceOf(options);
   warnOfConnect(options);
@@ -108,7 +108,7 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
 }
 
 /** Merges the two arguments of `connect`. */
-function optionsOf(where: string | ConnectOptions, more: ConnectOptions): ConnectOptions {
+function optionsOf(where: string | ConnectOptions | undefined, more: ConnectOptions): ConnectOptions {
   if (typeof where === 'object' && where !== null) return where;
   if (typeof where !== 'string') {
     const given = where === undefined ? 'undefined (is an environment variable unset?)' : `a ${typeof where}`;

@@ -54,6 +54,13 @@ export function toRevision(given: RevisionLike, name: string, min: bigint = 1n):
   throw invalidArgument(`${name} must be a revision, as returned by a change or a list, not ${shown}`);
 }
 
+/** A body and its options, in either order. */
+export type BodyArguments<Body, Options> =
+  // The optional property makes TypeScript prefer the overloads for promises, also for a body that returns `any`.
+  | readonly [body: Body & { readonly '~fallback'?: never }, options: Options]
+  | readonly [options: Options, body: Body & { readonly '~fallback'?: never }]
+  | (undefined extends Options ? readonly [body: Body & { readonly '~fallback'?: never }] : never);
+
 /** Separates options and body, which may be passed in either order, and checks the options. */
 export function optionsAndBody<Options extends object, Body extends (held: never) => unknown>(
   table: OptionTable<Options>,

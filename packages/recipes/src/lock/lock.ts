@@ -1,5 +1,5 @@
 import type { Namespace } from '@conclave/sdk';
-import { optionsAndBody, toName } from '../core/arguments.ts';
+import { type BodyArguments, optionsAndBody, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { OptionTable } from '../core/options.ts';
@@ -89,6 +89,18 @@ export function lock<Result>(
 export function lock<Result>(
   client: Namespace | undefined,
   name: LockName,
+  ...given: BodyArguments<(held: Lock) => Result, (LockOptions & FixedTurnOptions) | undefined>
+): Promise<Awaited<Result>>;
+// Repeats an overload, because `Parameters` and mocks use the last one.
+export function lock<Result>(
+  client: Namespace | undefined,
+  name: LockName,
+  options: (LockOptions & FixedTurnOptions) | undefined,
+  body: (held: Lock) => Promise<Result>,
+): Promise<Result>;
+export function lock<Result>(
+  client: Namespace | undefined,
+  name: LockName,
   ...given: readonly ((LockOptions & FixedTurnOptions) | LockBody<Result> | undefined)[]
 ): Promise<Lock | Result> {
   return quietAtClose(take(client, name, given));
@@ -152,6 +164,11 @@ export function tryLock<Result>(
   options: TryLockOptions | undefined,
   body: LockBody<Result>,
 ): Promise<Result | undefined>;
+export function tryLock<Result>(
+  client: Namespace | undefined,
+  name: LockName,
+  ...given: BodyArguments<(held: Lock) => Result, TryLockOptions | undefined>
+): Promise<Awaited<Result> | undefined>;
 export function tryLock(client: Namespace | undefined, name: LockName, options?: TryLockOptions): Promise<Lock | undefined>;
 export function tryLock<Result>(
   client: Namespace | undefined,

@@ -1,5 +1,5 @@
 import { type Namespace, put, range, retry } from '@conclave/sdk';
-import { optionsAndBody } from '../core/arguments.ts';
+import { type BodyArguments, optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { OptionTable } from '../core/options.ts';
@@ -106,6 +106,18 @@ export function readLock<Result>(
 export function readLock<Result>(
   client: Namespace | undefined,
   name: string,
+  ...given: BodyArguments<(held: Lock) => Result, ReadWriteOptions | undefined>
+): Promise<Awaited<Result>>;
+// Repeats an overload, because `Parameters` and mocks use the last one.
+export function readLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: ReadWriteOptions | undefined,
+  body: LockBody<Result>,
+): Promise<Result>;
+export function readLock<Result>(
+  client: Namespace | undefined,
+  name: string,
   ...given: readonly (ReadWriteOptions | LockBody<Result> | undefined)[]
 ): Promise<Result> {
   return quietAtClose(run(client, name, given, 'read'));
@@ -128,6 +140,18 @@ export function writeLock<Result>(
   body: WriteLockBody<Result>,
   options?: ReadWriteOptions,
 ): Promise<Result>;
+export function writeLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: ReadWriteOptions | undefined,
+  body: WriteLockBody<Result>,
+): Promise<Result>;
+export function writeLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: BodyArguments<(held: WriteLock) => Result, ReadWriteOptions | undefined>
+): Promise<Awaited<Result>>;
+// Repeats an overload, because `Parameters` and mocks use the last one.
 export function writeLock<Result>(
   client: Namespace | undefined,
   name: string,

@@ -1,5 +1,5 @@
 import { type KeyValue, type ListOperation, list, type Namespace, prefix } from '@conclave/sdk';
-import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
+import { assertClient, type BodyArguments, optionsAndBody, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { describeProcess } from '../core/identity.ts';
 import { OptionTable, required, wholeNumber } from '../core/options.ts';
@@ -95,6 +95,18 @@ export function semaphore<Result>(
 export function semaphore<Result>(
   client: Namespace | undefined,
   name: string,
+  ...given: BodyArguments<(held: Permit) => Result, SemaphoreOptions>
+): Promise<Awaited<Result>>;
+// Repeats an overload, because `Parameters` and mocks use the last one.
+export function semaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  body: PermitBody<Result>,
+  options: SemaphoreOptions,
+): Promise<Result>;
+export function semaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
   ...given: readonly (SemaphoreOptions | PermitBody<Result> | undefined)[]
 ): Promise<Permit | Result | undefined> {
   return quietAtClose(acquire(client, name, given, 'wait'));
@@ -120,6 +132,18 @@ export function trySemaphore<Result>(
   options: TrySemaphoreOptions,
   body: PermitBody<Result>,
 ): Promise<Result | undefined>;
+export function trySemaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  body: PermitBody<Result>,
+  options: TrySemaphoreOptions,
+): Promise<Result | undefined>;
+export function trySemaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: BodyArguments<(held: Permit) => Result, TrySemaphoreOptions>
+): Promise<Awaited<Result> | undefined>;
+// Repeats an overload, because `Parameters` and mocks use the last one.
 export function trySemaphore<Result>(
   client: Namespace | undefined,
   name: string,
