@@ -27,6 +27,18 @@ export const sdkMutants: readonly Mutant[] = [
     finders: [{ file: 'packages/sdk/src/lease/lease.test.ts', test: 'a restore ends the leases that the store lacks' }],
   },
   {
+    name: 'sdk-manual-lease-expires-unnoticed',
+    origin: 'planted: a lease without keepalive has no timer, so a lock on it outlives the lease',
+    edits: [
+      {
+        file: 'packages/sdk/src/lease/lease.ts',
+        find: '  #setTimer(): void {',
+        replace: '  #setTimer(): void { if (this.isManual) return;',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/lease/lease.test.ts', test: 'aborts its signal before the server can expire it' }],
+  },
+  {
     name: 'sdk-session-claimed-twice',
     origin: 'planted: a second successor takes a session that another has claimed',
     edits: [

@@ -1,5 +1,5 @@
-import { campaign, lock } from '@conclave/recipes';
-import { isConclaveError, put } from '@conclave/sdk';
+import { campaign, type Leadership, type Lock, lock } from '@conclave/recipes';
+import { isConclaveError, type Lease, put } from '@conclave/sdk';
 import { type ClientProcess, isTrouble } from './client.ts';
 import { exponential } from './plan.ts';
 
@@ -77,23 +77,28 @@ export class Contention {
     const name = random.pick(['lock/a', 'lock/b', 'election/c']);
     this.#underWay = name;
     try {
-      await this.#hold(name);
+      await this.#take(name);
     } finally {
       this.#underWay = '';
     }
   }
 
-  async #hold(name: string): Promise<void> {
-    const { client, random, world, runtime } = this.#process;
+  async #take(name: string): Promise<void> {
+    const { client, random, world } = this.#process;
     const asked = world.time.monotonic();
-    const options = {
-      ttlSeconds: world.plan.workload.leaseTtlSeconds,
-      timeoutMs: 5_000 + random.below(10_000),
-      signal: this.#stopping.signal,
-    };
-    const held = name.startsWith('lock')
-      ? await lock(client, name, options)
-      : await campaign(client, name, { ...options, value: this.#process.name });
+    const ttlSeconds = world.plan.workload.leaseTtlSeconds;
+    const options = { timeoutMs: 5_000 + random.below(10_000), signal: this.#stopping.signal };
+    if (name === 'lock/b' && random.chance(0.3)) {
+      const lease = await client.lease.grant({ ttlSeconds, keepAlive: false });
+      await this.#hold(await lock(client, name, { ...options, lease }), asked, lease);
+    } else if (name.startsWith('lock')) await this.#hold(await lock(client, name, { ...options, ttlSeconds }), asked);
+    else await this.#hold(await campaign(client, name, { ...options, ttlSeconds, value: this.#process.name }), asked);
+  }
+
+  /** @param manual - lease of the lock, if only this holder renews it. It then holds the lock until its signal aborts. */
+  async #hold(held: Lock | Leadership, asked: number, manual?: Lease): Promise<void> {
+    const { client, random, world, runtime } = this.#process;
+    const { name } = held;
     const { signal } = held;
     if (signal.aborted) return;
     const holding: Holding = { name, token: Number(held.token), asked, from: world.time.monotonic(), until: undefined };
@@ -110,11 +115,24 @@ export class Contention {
         if (!signal.aborted) world.fencedWrite(name, holding.token);
         await new Promise<void>((resolve) => void runtime.timer(random.below(400), resolve));
       }
+      if (manual !== undefined) await this.#letRunOut(manual, signal);
     } finally {
       this.#end(holding);
       if ('release' in held) await held.release();
       else await held.resign();
     }
+  }
+
+  /** Renews a lease a few times, at any point of its TTL, and then waits for the loss of the lock. */
+  async #letRunOut(lease: Lease, lost: AbortSignal): Promise<void> {
+    const { random, runtime } = this.#process;
+    const sleep = (ms: number): Promise<void> => new Promise((resolve) => void runtime.timer(ms, resolve));
+    for (let renewals = random.below(3); renewals > 0 && !lost.aborted; renewals--) {
+      await sleep(random.below(lease.ttlSeconds * 1_000));
+      await lease.renew().catch((error: unknown) => isContentionTrouble(error) || Promise.reject(error));
+    }
+    // Reads only the signal, because any use of the lock would check the clock for it.
+    while (!lost.aborted && !this.#stopping.signal.aborted) await sleep(100);
   }
 
   #end(holding: Holding): void {

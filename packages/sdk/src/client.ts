@@ -12,11 +12,20 @@ import type { Engine } from './connection/engine.ts';
 import { type ConsumeBody, type ConsumeOptions, Consumer } from './consume/consumer.ts';
 import type { EndpointSync } from './discovery/endpoint-sync.ts';
 import { ConclaveError, cancelled, invalidArgument } from './errors/conclave-error.ts';
+import { putExpiring } from './kv/expiring-put.ts';
 import type { KeyPrefix, Target } from './kv/key-range.ts';
 import type { KeyValue } from './kv/key-value.ts';
 import { type CompactOptions, KvClient } from './kv/kv-client.ts';
 import { OnceCommit } from './kv/once-commit.ts';
-import type { DeleteOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from './kv/operation.ts';
+import {
+  type DeleteOptions,
+  type ExpiryOptions,
+  type GetOptions,
+  hasTtl,
+  type ListOptions,
+  type PutOptions,
+  type WriteOptions,
+} from './kv/operation.ts';
 import type { DeleteResult, ListResult, PutResult } from './kv/result.ts';
 import { Scan, type ScanOptions } from './kv/scan.ts';
 import { runStm, type StmOptions } from './kv/stm.ts';
@@ -107,8 +116,8 @@ class NamespaceView implements Namespace {
     return this.#context;
   }
 
-  put(key: Key, value: Value, options?: PutOptions & WriteOptions): Promise<PutResult> {
-    return this.#kv.put(key, value, options);
+  put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
+    return hasTtl(options) ? putExpiring(this, { key, value }, options) : this.#kv.put(key, value, options);
   }
 
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined> {

@@ -58,6 +58,7 @@ export {
   type KeyConditions,
   key,
 } from './kv/comparison.ts';
+export { type PutIfAbsentOptions, putIfAbsent } from './kv/expiring-put.ts';
 export { allKeys, fromKey, type KeyRange, prefix, range, type Target } from './kv/key-range.ts';
 export type { KeyValue } from './kv/key-value.ts';
 export type { CompactOptions } from './kv/kv-client.ts';
@@ -65,6 +66,7 @@ export {
   type DeleteOperation,
   type DeleteOptions,
   del,
+  type ExpiryOptions,
   type GetOperation,
   type GetOptions,
   get,

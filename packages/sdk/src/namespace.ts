@@ -5,7 +5,7 @@ import type { ConsumeBody, ConsumeOptions } from './consume/consumer.ts';
 import type { Target } from './kv/key-range.ts';
 import type { KeyValue } from './kv/key-value.ts';
 import type { CompactOptions } from './kv/kv-client.ts';
-import type { DeleteOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from './kv/operation.ts';
+import type { DeleteOptions, ExpiryOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from './kv/operation.ts';
 import type { DeleteResult, ListResult, PutResult } from './kv/result.ts';
 import type { Scan, ScanOptions } from './kv/scan.ts';
 import type { StmOptions } from './kv/stm.ts';
@@ -46,7 +46,7 @@ export interface Namespace {
   readonly context?: ClientContext;
 
   /**
-   * Writes one key.
+   * Writes one key. With `ttlSeconds`, it expires. Each write replaces the time of the key, and one without a TTL or a lease removes it.
    *
    * @throws ConclaveError `lease-not-found`, `lease-lost`, `request-too-large`, `no-space`, `unavailable`, `deadline-exceeded`, …
    * @example
@@ -54,7 +54,7 @@ export interface Namespace {
    * const { revision } = await client.put('greeting', 'hello');
    * ```
    */
-  put(key: Key, value: Value, options?: PutOptions & WriteOptions): Promise<PutResult>;
+  put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult>;
 
   /**
    * Reads one key. Returns undefined if the key does not exist.

@@ -107,6 +107,8 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     ],
   },
 
+  'docs/guides/expiring-keys.md': { servers: both },
+
   'docs/guides/reads-and-transactions.md': { comments: 'are the whole output', after: 'await client.close();' },
 
   'docs/guides/services.md': {

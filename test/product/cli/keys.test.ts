@@ -39,6 +39,16 @@ onEveryTarget('conclave', (target) => {
     expect((await target.namespace.get('a/short'))?.lease).toBeTruthy();
   });
 
+  test('writes a key that expires only if it is absent, and leaves no lease otherwise', async () => {
+    expect(await run('put cooldown first --ttl 10m --if-revision 0')).toMatchObject({ code: 0 });
+    const leases = new Set(await target.client.lease.list());
+    expect(await run('put cooldown second --ttl 10m --if-revision 0')).toMatchObject(fails(6, 'nothing was written'));
+    expect((await target.client.lease.list()).filter((id) => !leases.has(id))).toEqual([]);
+    const stored = await target.namespace.get('cooldown');
+    expect(stored?.value).toBe('first');
+    expect((await target.client.lease.timeToLive(stored?.lease ?? 0n))?.grantedTtlSeconds).toBe(600);
+  });
+
   test('masks a secret in every command until it is asked for', async () => {
     const watching = inProcess(['watch', 'db/', '--prefix'], storeOf(target));
     await watching.until('Watching');

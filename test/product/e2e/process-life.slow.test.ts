@@ -78,6 +78,8 @@ describe.skipIf(!isBuilt)('a process', () => {
     ['is connected', ''],
     ['has watched', `for await (const _ of client.watch('k', { startRevision: 1n, notifyCreated: true })) break`],
     ['has had a lock', `await (await lock(client, 'm', { ttlSeconds: 60 })).release()`],
+    ['has renewed a lease by hand', `await (await client.lease.grant({ ttlSeconds: 600, keepAlive: false })).renew()`],
+    ['has written a key that expires', `await client.put('cooldown', '', { ttlSeconds: 600 })`],
   ])(
     'that only %s exits by itself, also while the server is down',
     async (_, code) => {

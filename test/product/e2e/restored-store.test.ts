@@ -46,6 +46,17 @@ function watch(options: Pick<WatchOptions, 'onCompacted' | 'endOnNewCluster'> = 
 }
 
 describe('a store that is behind a revision that the client has seen', () => {
+  test('ends a lease without keepalive that it lacks, and a lock on it', async () => {
+    await write(client, 'k/a', 'old', 5);
+    const lease = await store.run(client.lease.grant({ ttlSeconds: 3_600, keepAlive: false }));
+    const { signal } = await store.run(lock(client, 'report', { lease }));
+    await replace((writer) => write(writer, 'k/a', 'new'));
+    await store.run(client.get('k/a'));
+    await store.time.advance(5_000);
+    expect(signal.reason).toMatchObject({ code: 'lock-lost' });
+    expect(lease.state).toBe('lost');
+  });
+
   test('is read again by a view that makes no other call, also where a key has the same revision', async () => {
     await write(client, 'k/same', 'old');
     await write(client, 'k/gone', 'old', 20);

@@ -1,5 +1,5 @@
 import { operations } from '@conclave/recipes/operations';
-import { type Client, prefix } from '@conclave/sdk';
+import { type Client, prefix, putIfAbsent } from '@conclave/sdk';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { beforeAll, expect, test } from 'vitest';
@@ -22,6 +22,18 @@ onEveryTarget('the generated role of a service', (target) => {
     await cart.put('cart/k', '1', { once: true });
     await cart.stm(async (tx) => tx.put('cart/k', `${await tx.get('cart/k')}2`), { once: true });
     expect((await cart.delete('cart/k', { once: true, prevKv: true })).prevKvs[0]?.value).toBe('12');
+  });
+
+  test('allows keys that expire and renewals by hand, and leaves no lease after a refused write', async () => {
+    await cart.put('cart/cooldown', '', { ttlSeconds: 600 });
+    expect(await putIfAbsent(cart, 'cart/reserved', 'ada', { ttlSeconds: 600 })).toBe(true);
+    const lease = await cart.lease.grant({ ttlSeconds: 600, keepAlive: false });
+    await cart.put('cart/heartbeat', '', { lease });
+    await lease.renew();
+    const leases = new Set(await root.lease.list());
+    await expect(cart.put('other/cooldown', '', { ttlSeconds: 600 })).rejects.toMatchObject({ code: 'permission-denied' });
+    await expect(putIfAbsent(cart, 'other/cooldown', '', { ttlSeconds: 600 })).rejects.toMatchObject({ code: 'permission-denied' });
+    expect((await root.lease.list()).filter((id) => !leases.has(id))).toEqual([]);
   });
 
   test('lets a view follow the revision of the quorum', async () => {

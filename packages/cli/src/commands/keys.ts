@@ -121,6 +121,7 @@ export const put: Command<Input & { value?: string; file?: string; ttl?: number;
     ['Write a key', 'conclave put app/greeting hello'],
     ['Store a file', 'conclave put app/logo --file logo.png'],
     ['Write a key that ends by itself', 'conclave put app/maintenance on --ttl 10m'],
+    ['Write such a key only if it is absent', 'conclave put app/cooldown on --ttl 10m --if-revision 0'],
   ],
   arguments: { '<key>': 'Key', '[value]': 'Value. Put -- before one that begins with a dash' },
   options: {
@@ -147,21 +148,26 @@ export const put: Command<Input & { value?: string; file?: string; ttl?: number;
       const plan = [`This writes ${size(value.length)} to "${textOf(key)}".`, !isTyped && (await valuePreview(key, value, cli))];
       return void cli.isDryRun(plan, { ...nameOf(key), sizeBytes: value.length });
     }
-    const lease = ttl === undefined ? undefined : await client.lease.grant({ ttlSeconds: Math.ceil(ttl / 1_000), ...cli.request });
     // A user who may only write cannot look for a lease.
     const old = await client
       .get(key, cli.request)
       .catch((error: unknown) => (sdk.isConclaveError(error, 'permission-denied') ? undefined : Promise.reject(error)));
-    const { succeeded, revision } = await client
-      .txn()
-      .if(...(ifRevision === undefined ? [] : [sdk.key(key).modRevision.equals(BigInt(ifRevision))]))
-      .then(sdk.put(key, value, { lease: lease?.id ?? (old?.lease || undefined) }))
-      .commit(cli.request);
-    if (!succeeded)
-      throw new Failure(
-        'conflict',
-        `"${textOf(key)}" has the revision ${old?.modRevision ?? 0}, not ${ifRevision}, so nothing was written`,
-      );
+    const ttlSeconds = ttl === undefined ? undefined : Math.ceil(ttl / 1_000);
+    const lease = ttlSeconds === undefined ? undefined : await client.lease.grant({ ttlSeconds, keepAlive: false, ...cli.request });
+    let revision: bigint;
+    try {
+      const result = await client
+        .txn()
+        .if(...(ifRevision === undefined ? [] : [sdk.key(key).modRevision.equals(BigInt(ifRevision))]))
+        .then(sdk.put(key, value, { lease: lease ?? (old?.lease || undefined) }))
+        .commit(cli.request);
+      if (!result.succeeded) throw new Failure('conflict', `"${textOf(key)}" ${whyRefused(old, ifRevision)}, so nothing was written`);
+      revision = result.revision;
+    } catch (error) {
+      // After an unknown outcome, the revocation could delete the key.
+      if (!sdk.isConclaveError(error) || error.outcome === 'not-applied') await lease?.[Symbol.asyncDispose]();
+      throw error;
+    }
     const note = lease !== undefined ? ` It ends in ${lease.ttlSeconds}s.` : old?.lease ? ' It keeps its lease.' : '';
     cli.show({ revision }, `${old === undefined ? 'Wrote' : 'Replaced'} "${textOf(key)}" (revision ${revision}).${note}`);
   },
@@ -263,6 +269,12 @@ export const watch: Command<Partial<Input> & { from?: string }> = {
     if (failure !== undefined && !cli.signal.aborted) throw failure.error;
   },
 };
+
+/** @param old - the key as it was read before the write */
+function whyRefused(old: KeyValue | undefined, ifRevision: string | undefined): string {
+  const revision = `${old?.modRevision ?? 0}`;
+  return revision === ifRevision ? 'was changed in the meantime' : `has the revision ${revision}, not ${ifRevision}`;
+}
 
 async function secretsOf(kvs: readonly KeyValue[], cli: Context): Promise<Secrets> {
   if (kvs.length === 0) return { keys: new Set(), isGuess: false };

@@ -195,3 +195,8 @@ export function cancelled(what: string, signal: AbortSignal | undefined, outcome
 export function invalidArgument(message: string): ConclaveError<'invalid-argument'> {
   return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied' });
 }
+
+/** Returns the same error with another outcome, for when more is known about the effect than the failed call could tell. */
+export function withOutcome({ code, message, details, grpcCode, cause }: ConclaveError, outcome: Outcome): ConclaveError {
+  return new ConclaveError({ code, message, outcome, details, grpcCode, cause });
+}

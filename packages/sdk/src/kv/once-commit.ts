@@ -2,7 +2,7 @@ import type { TxnResponse } from '@conclave/protocol';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
-import { ConclaveError, isConclaveError, type Outcome } from '../errors/conclave-error.ts';
+import { ConclaveError, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { MarkerLease, MarkerLeases } from '../lease/marker-leases.ts';
 import { Backoff } from '../timing/backoff.ts';
@@ -121,9 +121,4 @@ function mismatch({ revision, branches }: FirstRun): ConclaveError<'once-mismatc
     outcome: 'not-applied',
     details: { succeeded: branches.get(rootPath) === true, revision: BigInt(revision) },
   });
-}
-
-/** Returns the same error with another outcome, for when more is known about the effect than the failed call could tell. */
-export function withOutcome({ code, message, details, grpcCode, cause }: ConclaveError, outcome: Outcome): ConclaveError {
-  return new ConclaveError({ code, message, outcome, details, grpcCode, cause });
 }

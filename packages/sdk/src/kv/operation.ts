@@ -36,6 +36,16 @@ export interface PutOptions {
   readonly ignoreLease?: boolean | undefined;
 }
 
+/** Option of a single write, outside of transactions. */
+export interface ExpiryOptions {
+  /**
+   * Deletes the key after this time, in whole seconds, even if this process has ended by then. Servers raise values below their
+   * minimum (etcd: 2). The write grants a lease for that, and the time counts from the grant. Cannot be combined with `lease` or
+   * `ignoreLease`. Default: the key does not expire.
+   */
+  readonly ttlSeconds?: number | undefined;
+}
+
 export interface GetOptions {
   /**
    * Reads at this revision. Default: the latest. Fails with `compacted` or `future-revision` if the revision is not available.
@@ -163,9 +173,10 @@ const request = { deadlineMs: true, signal: true } as const;
 const getNames = { ...request, revision: true, serializable: true } as const;
 
 /** Options of single calls and of operations in transactions. */
-const putOptions = new KnownOptions<PutOptions & WriteOptions>('put', {
+const putOptions = new KnownOptions<PutOptions & WriteOptions & ExpiryOptions>('put', {
   ...request,
   once: true,
+  ttlSeconds: true,
   lease: true,
   prevKv: true,
   ignoreValue: true,
@@ -188,6 +199,10 @@ const deleteOptions = new KnownOptions<DeleteOptions & WriteOptions>('delete', {
 export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options: PutOptions | undefined): Init<PutRequest> {
   if (options === undefined || options === null) return { key: prefix.key(key), value: toValueBytes(value, key) };
   putOptions.warn(options);
+  if (hasTtl(options as ExpiryOptions))
+    throw invalidArgument(
+      'a put in a transaction cannot have ttlSeconds: pass it a lease from client.lease.grant({ ttlSeconds, keepAlive: false })',
+    );
   return {
     key: prefix.key(key),
     // With `ignoreValue`, the value may be omitted.
@@ -197,6 +212,10 @@ export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options:
     ignoreValue: options.ignoreValue,
     ignoreLease: options.ignoreLease,
   };
+}
+
+export function hasTtl<Options extends ExpiryOptions>(options: Options | undefined): options is Options & { readonly ttlSeconds: number } {
+  return (options?.ttlSeconds ?? undefined) !== undefined;
 }
 
 /** Throws if a write within a transaction has the option `once`, which would have no effect there. */

@@ -9,10 +9,9 @@ import {
   type KeyValue as WireKeyValue,
 } from '@conclave/protocol';
 import type { TimeLimit } from '../call/time-limit.ts';
-import { ConclaveError, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
+import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
-import { withOutcome } from './once-commit.ts';
 import { type PutOptions, refuseOnce, toPutRequest } from './operation.ts';
 import { readRange } from './read-range.ts';
 import { sendTxn } from './send-txn.ts';

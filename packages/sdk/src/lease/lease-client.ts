@@ -4,18 +4,19 @@ import { KnownOptions, type Runtime, randomLeaseId } from '@conclave/wire';
 import { type CopyOptions, type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
-import { cancelled, isConclaveError } from '../errors/conclave-error.ts';
+import { cancelled, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { withJsonForm } from '../json-form.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
-import { assertTtl, type Integer, toId, toText } from '../kv/text.ts';
+import { assertTtl, type Integer, toId, toText, typeOf } from '../kv/text.ts';
 import { onAbort } from '../timing/abort.ts';
 import { Gate } from '../timing/gate.ts';
 import { waitUntil } from '../timing/wait-until.ts';
 import { IdleLeases } from './idle-leases.ts';
 import { type Instant, now } from './instant.ts';
-import { Lease, type LeaseHolder, type LeaseState } from './lease.ts';
+import { type Granted, Lease, type LeaseHolder, type LeaseKind, type LeaseState } from './lease.ts';
 import { LeaseKeeper } from './lease-keeper.ts';
+import { renewOnce } from './manual-renewal.ts';
 import { Occupants } from './occupants.ts';
 import { PendingRevocations } from './pending-revocations.ts';
 
@@ -27,9 +28,14 @@ export interface GrantOptions extends RequestOptions {
    * minimum (etcd: 2).
    */
   readonly ttlSeconds: number;
+  /**
+   * Whether the client renews the lease. With false, the lease expires unless you call {@link Lease.renew}. Its `signal` still
+   * aborts before that, but without a warning, and it keeps no process alive. Default: true.
+   */
+  readonly keepAlive?: boolean | undefined;
 }
 
-const grantOptions = new KnownOptions<GrantOptions>('lease.grant', { deadlineMs: true, signal: true, ttlSeconds: true });
+const grantOptions = new KnownOptions<GrantOptions>('lease.grant', { deadlineMs: true, signal: true, ttlSeconds: true, keepAlive: true });
 
 /** State of a lease on the server. */
 export interface LeaseInfo {
@@ -41,14 +47,6 @@ export interface LeaseInfo {
   readonly keys: readonly string[];
 }
 
-/** Lease as granted by the server. */
-export interface Granted {
-  readonly id: bigint;
-  readonly ttlSeconds: number;
-  /** Point in time from which the TTL counts, at the latest. */
-  readonly provenAt: Instant;
-}
-
 /** Grants, renews and revokes the leases of all namespaces of a client. */
 export class LeaseRegistry implements LeaseHolder {
   readonly occupants: Occupants;
@@ -58,16 +56,24 @@ export class LeaseRegistry implements LeaseHolder {
   readonly gate: Gate = new Gate(concurrentCallsMax);
   readonly #engine: Engine;
   readonly #keeper: LeaseKeeper;
+  /** Held leases with `keepAlive: false`. */
+  readonly #manual = new Set<Lease>();
 
   constructor(engine: Engine) {
     this.#engine = engine;
     this.occupants = new Occupants(engine);
     this.pendingRevocations = new PendingRevocations(this, concurrentCallsMax);
     this.#keeper = new LeaseKeeper(engine);
-    this.idle = new IdleLeases(engine, this.#keeper, async (wanted) => {
-      const { id, ttlSeconds, provenAt } = await this.grantUnkept(wanted, {});
-      return new Lease(engine.runtime, this, id, ttlSeconds, provenAt);
+    this.idle = new IdleLeases(engine, this.#keeper, async (wanted) => new Lease(engine.runtime, this, await this.grantUnkept(wanted, {})));
+    engine.attach(this);
+    engine.timeline.subscribe(() => {
+      for (const lease of this.#manual) void this.#checkAfterRestore(lease);
     });
+  }
+
+  /** Gives up the manual leases here. The server keeps them until they expire. */
+  close(): void {
+    for (const lease of this.#manual) lease.end('lost', 'the client was closed');
   }
 
   get engine(): Engine {
@@ -78,11 +84,14 @@ export class LeaseRegistry implements LeaseHolder {
     grantOptions.warn(options);
     const { ttlSeconds, signal, deadlineMs } = options ?? {};
     assertTtl(ttlSeconds);
-    if (signal === undefined || signal === null) return await this.#grant(ttlSeconds, { deadlineMs });
+    const keepAlive = options.keepAlive ?? true;
+    if (typeof keepAlive !== 'boolean') throw invalidArgument(`keepAlive must be true or false, not ${typeOf(keepAlive)}`);
+    const kind = keepAlive ? 'kept' : 'manual';
+    if (signal === undefined || signal === null) return await this.#grant(ttlSeconds, kind, { deadlineMs });
     if (signal.aborted) throw cancelled('the grant', signal);
     // Does not cancel the request: a cancelled grant could still reach the server, and do so after the revocation. Instead, the
     // lease is revoked once it is granted.
-    const granted = this.#grant(ttlSeconds, { deadlineMs });
+    const granted = this.#grant(ttlSeconds, kind, { deadlineMs });
     return await waitUntil<Lease>(
       this.#engine,
       { signal },
@@ -94,9 +103,9 @@ export class LeaseRegistry implements LeaseHolder {
     );
   }
 
-  async #grant(ttlSeconds: number, options: RequestOptions): Promise<Lease> {
+  async #grant(ttlSeconds: number, kind: LeaseKind, options: RequestOptions): Promise<Lease> {
     const granted = await this.grantUnkept(ttlSeconds, options);
-    return this.#hold(granted);
+    return this.#hold(granted, kind);
   }
 
   /**
@@ -153,7 +162,7 @@ export class LeaseRegistry implements LeaseHolder {
     // The server rounds the remaining time down to whole seconds. Count as if the last renewal had been sent that much earlier.
     const goneMs = (info.grantedTtlSeconds - info.ttlSeconds) * 1_000;
     const provenAt = { monotonic: sentAt.monotonic - goneMs, boot: sentAt.boot - goneMs };
-    return this.#hold({ id, ttlSeconds: info.grantedTtlSeconds, provenAt }, true);
+    return this.#hold({ id, ttlSeconds: info.grantedTtlSeconds, provenAt }, 'taken-over');
   }
 
   /**
@@ -184,7 +193,7 @@ export class LeaseRegistry implements LeaseHolder {
         () => undefined,
       );
       if (renewed === undefined) break;
-      lease = this.#hold({ id: lost.id, ...renewed });
+      lease = this.#hold({ id: lost.id, ...renewed }, 'kept');
       const recovered = (resolve: () => void): (() => void) => {
         const stops = [onAbort(lease.signal, resolve), engine.balancer.recovery.wait(resolve)];
         return () => {
@@ -196,6 +205,10 @@ export class LeaseRegistry implements LeaseHolder {
     }
     if (signal.aborted && (lease.isOverdue || lease.state === 'held') && !engine.isClosed) lease.revoke().catch(ignore);
     return undefined;
+  }
+
+  renew(lease: Lease, options: RequestOptions | undefined): Promise<void> {
+    return renewOnce(this.#engine, lease, options);
   }
 
   async revoke(lease: Lease, options: RequestOptions | undefined): Promise<void> {
@@ -219,7 +232,8 @@ export class LeaseRegistry implements LeaseHolder {
 
   onEnd(lease: Lease, state: Exclude<LeaseState, 'held'>, reason: string): void {
     this.#keeper.forget(lease);
-    if (state !== 'lost' || lease.isIdle || this.#engine.isClosed) return;
+    this.#manual.delete(lease);
+    if (state !== 'lost' || lease.isIdle || lease.isManual || this.#engine.isClosed) return;
     this.#engine.meter?.metrics.leaseLost();
     const fields = { lease: lease.id.toString(16), reason };
     // Sessions and locks listen to the signal, and report the loss in their own way.
@@ -228,11 +242,21 @@ export class LeaseRegistry implements LeaseHolder {
     this.#engine.runtime.log.warn(isUnnoticed ? { code: 'CONCLAVE_LEASE_LOST', err, ...fields } : fields, 'a lease was lost');
   }
 
-  #hold({ id, ttlSeconds, provenAt }: Granted, isTakenOver = false): Lease {
-    const lease = new Lease(this.#engine.runtime, this, id, ttlSeconds, provenAt, isTakenOver);
+  #hold(granted: Granted, kind: LeaseKind): Lease {
+    const lease = new Lease(this.#engine.runtime, this, granted, kind);
     if (this.#engine.isClosed) lease.end('lost', 'the client was closed');
+    else if (lease.isManual) this.#manual.add(lease);
     else this.#keeper.keep(lease);
     return lease;
+  }
+
+  /** Ends a manual lease unless the restored store has it. A renewal would tell too, but only the program may send one. */
+  async #checkAfterRestore(lease: Lease): Promise<void> {
+    try {
+      if (!(await this.gate.pass(() => this.exists(lease.id, {})))) lease.end('lost', 'the server no longer has it');
+    } catch (error) {
+      lease.end('lost', 'the store was restored, and did not tell whether it still has the lease', error);
+    }
   }
 
   async #adopt(id: bigint, provenAt: Instant, options: RequestOptions): Promise<Granted> {
@@ -281,7 +305,7 @@ export class LeaseClient {
   }
 
   /**
-   * Grants a lease, and renews it until it is revoked or lost, or the client closes.
+   * Grants a lease, and renews it until it is revoked or lost, or the client closes. With `keepAlive: false`, it is not renewed.
    *
    * The client chooses the id. The server therefore recognises a retry after a lost response, and the client can revoke a lease
    * after cancelling its grant.

@@ -89,6 +89,57 @@ async function holding(
   return { ...scripted, server, lease };
 }
 
+describe('a lease without keepalive', () => {
+  async function manual(): ReturnType<typeof holding> {
+    const scripted = await scriptedClient();
+    const server = new LeaseServer(scripted);
+    const lease = await scripted.runtime.run(scripted.client.lease.grant({ ttlSeconds: 10, keepAlive: false }));
+    return { ...scripted, server, lease };
+  }
+
+  test('aborts its signal before the server can expire it, also after a slow renewal', async () => {
+    const { lease, server, runtime } = await manual();
+    let lostAt = Number.POSITIVE_INFINITY;
+    lease.signal.addEventListener('abort', () => {
+      lostAt = runtime.monotonic();
+    });
+    await runtime.advance(5_000);
+    server.delayMs = 700;
+    await runtime.run(lease.renew({ deadlineMs: 60_000 }));
+    const renewals = server.renewals.length;
+    await runtime.advance(60_000);
+    expect(lostAt).toBeGreaterThan(14_000);
+    expect(lostAt).toBeLessThan(server.expiresAt.get(lease.id) ?? 0);
+    expect(server.renewals).toHaveLength(renewals);
+  });
+
+  test('keeps its time if a renewal gets no response, and does not repeat that renewal', async () => {
+    const { lease, server, runtime } = await manual();
+    server.isSilent = true;
+    await expect(runtime.run(lease.renew({ deadlineMs: 2_000 }))).rejects.toMatchObject({ code: 'deadline-exceeded', outcome: 'unknown' });
+    expect(lease.state).toBe('held');
+    server.isSilent = false;
+    await runtime.advance(60_000);
+    expect(server.renewals).toEqual([]);
+  });
+
+  test('rejects a renewal that the server refuses', async () => {
+    const { lease, server, runtime } = await manual();
+    server.forbidden.add(lease.id);
+    await expect(runtime.run(lease.renew())).rejects.toMatchObject({ code: 'permission-denied' });
+  });
+
+  test('rejects a renewal that is cancelled, and one that the end of the client interrupts', async () => {
+    const { lease, server, runtime, client } = await manual();
+    server.isSilent = true;
+    await expect(runtime.run(lease.renew({ signal: AbortSignal.abort() }))).rejects.toMatchObject({ code: 'cancelled' });
+    const interrupted = lease.renew();
+    void client.close();
+    await expect(runtime.run(interrupted)).rejects.toMatchObject({ code: 'lease-lost' });
+    expect(server.revoked).toEqual([]);
+  });
+});
+
 describe('granting a lease', () => {
   test('chooses a positive id of up to 63 bits', async () => {
     const { lease, server } = await holding(10);

@@ -19,12 +19,24 @@ const endCodes = { lost: 'lease-lost', revoked: 'lease-revoked', 'handed-over': 
 /** Part of the TTL from which a standstill of the process is named as the cause of a loss. */
 const standstillPart = 0.25;
 
-/** Owner of leases, which revokes them and is notified when they end. */
+/** Owner of leases, which renews and revokes them, and is notified when they end. */
 export interface LeaseHolder {
   /** Called when the lease is no longer held. */
   onEnd(lease: Lease, state: Exclude<LeaseState, 'held'>, why: string): void;
+  renew(lease: Lease, options: RequestOptions | undefined): Promise<void>;
   revoke(lease: Lease, options: RequestOptions | undefined): Promise<void>;
 }
+
+/** Lease as granted by the server. */
+export interface Granted {
+  readonly id: bigint;
+  readonly ttlSeconds: number;
+  /** Point in time from which the TTL counts, at the latest. */
+  readonly provenAt: Instant;
+}
+
+/** Origin of a lease: granted and kept alive, taken over from another process, or granted with `keepAlive: false`. */
+export type LeaseKind = 'kept' | 'taken-over' | 'manual';
 
 /**
  * Longest delay of a timer. Timers are limited to 2^31-1 ms, but leases can last for centuries, so later deadlines are checked
@@ -41,7 +53,7 @@ export function marginMs(ttlSeconds: number): number {
 }
 
 /**
- * Lease that is renewed until it is revoked or lost, or the client closes.
+ * Lease that is renewed until it is revoked or lost, or the client closes. With `keepAlive: false`, only {@link Lease.renew} renews it.
  *
  * The remaining time counts from the moment the last successful renewal was *sent*, so the lease never ends later here than on
  * the server. It is measured on the monotonic clock and on the boot clock, and the clock that has advanced more decides, so that
@@ -62,6 +74,8 @@ export class Lease implements HeldLease, AsyncDisposable {
    * Whether the lease was granted to another process, or handed over and taken back. Queue entries that use it may exist already.
    */
   readonly isTakenOver: boolean;
+  /** @internal Set if only the program renews it. It then keeps no process alive, and its expiry is no event. */
+  readonly isManual: boolean;
   readonly #runtime: Runtime;
   readonly #holder: LeaseHolder;
   readonly #controller = new AbortController();
@@ -88,9 +102,10 @@ export class Lease implements HeldLease, AsyncDisposable {
   refusal: ConclaveError | undefined;
 
   /** @internal */
-  constructor(runtime: Runtime, holder: LeaseHolder, id: bigint, ttlSeconds: number, provenAt: Instant, isTakenOver = false) {
+  constructor(runtime: Runtime, holder: LeaseHolder, { id, ttlSeconds, provenAt }: Granted, kind: LeaseKind = 'kept') {
     this.id = id;
-    this.isTakenOver = isTakenOver;
+    this.isTakenOver = kind === 'taken-over';
+    this.isManual = kind === 'manual';
     this.#runtime = runtime;
     this.#holder = holder;
     this.#ttlSeconds = ttlSeconds;
@@ -155,6 +170,21 @@ export class Lease implements HeldLease, AsyncDisposable {
   assertHeld(): void {
     this.#check();
     if (this.#state !== 'held') throw this.#controller.signal.reason;
+  }
+
+  /**
+   * Renews the lease once, so that its TTL starts again. Needed only with `keepAlive: false`. A lease that is lost cannot be renewed:
+   * grant a new one, and write its keys again. If the call fails for another reason, the lease keeps the time that it had left.
+   *
+   * @throws ConclaveError `lease-lost`, `lease-revoked`, `permission-denied`, `unavailable`, `deadline-exceeded`, `cancelled`
+   * @example
+   * ```ts
+   * await using heartbeat = await client.lease.grant({ ttlSeconds: 30, keepAlive: false });
+   * await heartbeat.renew(); // after each step of the work
+   * ```
+   */
+  renew(options?: RequestOptions): Promise<void> {
+    return this.#holder.renew(this, options);
   }
 
   /**
@@ -262,6 +292,8 @@ export class Lease implements HeldLease, AsyncDisposable {
   }
 
   #whyOverdue(): string {
+    if (this.isManual)
+      return `its ${this.#ttlSeconds} s have run out without a renewal. If it is still needed, renew it sooner or raise ttlSeconds`;
     const why = 'no renewal succeeded in time';
     const seconds = (ms: number): string => (ms / 1_000).toFixed(1);
     const suspendedMs = this.ageMs() - (this.#noteStandstill() - this.#provenAt.monotonic);
@@ -284,10 +316,11 @@ export class Lease implements HeldLease, AsyncDisposable {
     this.#timer?.cancel();
     // Rounded up to whole milliseconds: a fraction may be too short to advance the clock.
     const delayMs = Math.ceil(Math.max(0, this.#remainingMs()));
-    this.#timer = this.#runtime.timer(Math.min(longTimerMs, delayMs), () => {
+    const onTime = (): void => {
       this.#check();
       // The timer may fire slightly early, or may be one of several for a long lease.
       if (this.#state === 'held') this.#setTimer();
-    });
+    };
+    this.#timer = this.#runtime.timer(Math.min(longTimerMs, delayMs), onTime, { background: this.isManual });
   }
 }

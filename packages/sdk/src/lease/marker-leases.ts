@@ -1,6 +1,7 @@
 import type { Engine } from '../connection/engine.ts';
 import { elapsedMs, now } from './instant.ts';
-import type { Granted, LeaseRegistry } from './lease-client.ts';
+import type { Granted } from './lease.ts';
+import type { LeaseRegistry } from './lease-client.ts';
 
 /** Lease for markers, see `Txn.once`. */
 export interface MarkerLease extends Granted {

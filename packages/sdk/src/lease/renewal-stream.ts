@@ -20,6 +20,8 @@ export interface RenewalListener {
   onAnswer(id: bigint, sentAt: Instant, ttlSeconds: number): void;
   /** Called when the server ended the stream instead of renewing this lease. */
   onRefusal(id: bigint, error: ConclaveError): void;
+  /** Called when the login or a middleware refuses the stream. Default: a warning, and the stream is opened again. */
+  onStreamRefused?(error: ConclaveError): void;
   /** Called when renewals wait, and the member has answered none within the timeout. */
   onOverdue?(): void;
 }
@@ -54,7 +56,8 @@ export class RenewalStream {
         return !this.#isRetired;
       },
       onRefused: (err) => {
-        engine.runtime.log.warn({ code: 'CONCLAVE_LEASE_REFUSED', err }, 'leases cannot be renewed; retrying until they expire');
+        if (listener.onStreamRefused !== undefined) listener.onStreamRefused(err);
+        else engine.runtime.log.warn({ code: 'CONCLAVE_LEASE_REFUSED', err }, 'leases cannot be renewed; retrying until they expire');
         return !this.#isRetired;
       },
     });

@@ -4,7 +4,7 @@ import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { allKeys, type Target } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';
-import type { GetOptions, ListOptions, PutOptions, WriteOptions } from '../kv/operation.ts';
+import type { ExpiryOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from '../kv/operation.ts';
 import type { DeleteResult, ListResult, PutResult } from '../kv/result.ts';
 import type { Scan, ScanOptions } from '../kv/scan.ts';
 import { isBytes, type Key, notBytes, toText, type Value } from '../kv/text.ts';
@@ -28,7 +28,7 @@ export type EntryEvent<T> =
   | { readonly type: 'put'; readonly key: string; readonly value: T; readonly revision: bigint; readonly event: WatchEvent }
   | { readonly type: 'delete'; readonly key: string; readonly revision: bigint; readonly event: WatchEvent };
 
-export type EntryPutOptions = Omit<PutOptions, 'prevKv' | 'ignoreValue'> & WriteOptions;
+export type EntryPutOptions = Omit<PutOptions, 'prevKv' | 'ignoreValue'> & WriteOptions & ExpiryOptions;
 export type EntryListOptions = Omit<ListOptions, 'keysOnly' | 'countOnly'> & RequestOptions;
 export type EntryScanOptions = Omit<ScanOptions, 'keysOnly'>;
 export type EntryWatchOptions = Omit<WatchOptions, 'prevKv'>;
@@ -39,7 +39,7 @@ export type EntryEmission<T, Options extends EntryWatchOptions> = EntryEvent<T> 
 /** Methods of the namespace that a space uses. */
 interface StoredKeys {
   readonly runtime: Runtime;
-  put(key: Key, value: Value, options?: PutOptions & WriteOptions): Promise<PutResult>;
+  put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult>;
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined>;
   list(target: Target, options?: ListOptions & RequestOptions): Promise<ListResult>;
   scan(target: Target, options?: ScanOptions): Scan;

@@ -1,0 +1,199 @@
+import { lock, tryLock } from '@conclave/recipes';
+import { type Client, json, type Middleware, put, putIfAbsent } from '@conclave/sdk';
+import { cluster, type TestCluster } from '@conclave/testing';
+import { captureWarnings, eventually } from '@conclave/testkit';
+import { onEveryTarget } from '@conclave/testkit/vitest';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+
+onEveryTarget('keys that expire', (target) => {
+  test('vanish with their lease, after their writer has closed', async () => {
+    const writer = await target.connect();
+    await writer.put('expiring/put', '', { ttlSeconds: 2 });
+    await putIfAbsent(writer, 'expiring/absent', '', { ttlSeconds: 2 });
+    await writer.put('expiring/later', '', { ttlSeconds: 600 });
+    await writer.close();
+    const { client } = target;
+    await eventually('the keys have expired', async () => !(await client.get('expiring/put')) && !(await client.get('expiring/absent')));
+    expect(await client.get('expiring/later')).toBeDefined();
+  });
+
+  test('are written by one of many racing calls, and the others leave no lease', async () => {
+    const { client, namespace } = target;
+    const before = new Set(await client.lease.list());
+    const results = await Promise.all(Array.from({ length: 20 }, (_, at) => putIfAbsent(namespace, 'race', `${at}`, { ttlSeconds: 600 })));
+    const stored = await namespace.get('race');
+    expect(results.flatMap((isWritten, at) => (isWritten ? `${at}` : []))).toEqual([stored?.value]);
+    expect((await client.lease.list()).filter((id) => !before.has(id))).toEqual([stored?.lease]);
+  });
+
+  test('stay after a lost response, which rejects with an unknown outcome', async () => {
+    const loseTxn: Middleware = (call, next) => {
+      if (call.method === 'Txn') proxy.loseResponse();
+      next();
+    };
+    const { proxy, client } = await target.throughProxy({ namespace: target.space, deadlineMs: 60_000, middleware: [loseTxn] });
+    await expect(putIfAbsent(client, 'lost', '', { ttlSeconds: 600 })).rejects.toMatchObject({ outcome: 'unknown' });
+    expect(await client.get('lost')).toBeDefined();
+  });
+
+  test('are renewed by hand until the server no longer has the lease', async () => {
+    const lease = await target.client.lease.grant({ ttlSeconds: 600, keepAlive: false });
+    await lease.renew();
+    await target.client.lease.revoke(lease.id);
+    await expect(lease.renew()).rejects.toMatchObject({ code: 'lease-lost' });
+  });
+});
+
+describe('in virtual time', () => {
+  let store: TestCluster;
+  let client: Client;
+  let other: Client;
+  let warnings: ReturnType<typeof captureWarnings>;
+  const exists = async (key: string): Promise<boolean> => (await store.run(other.get(key))) !== undefined;
+
+  beforeEach(async () => {
+    warnings = captureWarnings();
+    store = await cluster({ size: 3 });
+    client = await store.client();
+    other = await store.client();
+  });
+
+  afterEach(async () => {
+    await store.close();
+    warnings[Symbol.dispose]();
+  });
+
+  /** Returns a client that calls `onTxn` before it sends a transaction. */
+  function clientWith(onTxn: () => Promise<unknown>): Promise<Client> {
+    const middleware: Middleware = async (call, next) => {
+      if (call.method === 'Txn') await onTxn();
+      next();
+    };
+    return store.client({ middleware: [middleware] });
+  }
+
+  test('a key expires while its writer stays up, without a warning', async () => {
+    await store.run(() => client.space('cooldowns/', json()).put('ada', 1, { ttlSeconds: 60 }));
+    await store.advance(59_000);
+    expect(await exists('cooldowns/ada')).toBe(true);
+    await store.advance(2_000);
+    expect(await exists('cooldowns/ada')).toBe(false);
+    expect(warnings.codes()).toEqual([]);
+  });
+
+  test('a second write starts the time anew, and leaves the earlier lease to its other keys', async () => {
+    await store.run(() => client.put('key', '1', { ttlSeconds: 60 }));
+    const lease = (await store.run(other.get('key')))?.lease;
+    await store.run(() => other.put('guest', '', { lease }));
+    await store.advance(40_000);
+    await store.run(() => client.put('key', '2', { ttlSeconds: 60, once: true }));
+    expect(await exists('guest')).toBe(true);
+    await store.advance(59_000);
+    expect(await exists('guest')).toBe(false);
+    expect(await exists('key')).toBe(true);
+    await store.advance(2_000);
+    expect(await exists('key')).toBe(false);
+  });
+
+  test('a refused attempt writes nothing and does not prolong the key', async () => {
+    const attempt = (): Promise<boolean> => store.run(() => putIfAbsent(client, 'cooldown', '', { ttlSeconds: 60 }));
+    expect(await attempt()).toBe(true);
+    await store.advance(50_000);
+    expect(await attempt()).toBe(false);
+    expect(await store.run(other.lease.list())).toHaveLength(1);
+    await store.advance(11_000);
+    expect(await attempt()).toBe(true);
+  });
+
+  test('putIfAbsent also writes keys without a time, and under a given lease', async () => {
+    const lease = await store.run(client.lease.grant({ ttlSeconds: 10 }));
+    expect(await store.run(putIfAbsent(client, 'leased', '', { lease }))).toBe(true);
+    expect(await store.run(putIfAbsent(client, 'leased', '', { lease }))).toBe(false);
+    expect(await store.run(putIfAbsent(client, 'lasting', ''))).toBe(true);
+    expect((await store.run(other.get('leased')))?.lease).toBe(lease.id);
+  });
+
+  test('a key that a copy of the request has written counts as written', async () => {
+    const writer = await clientWith(async () => other.put('key', '', { lease: (await other.lease.list())[0] }));
+    expect(await store.run(putIfAbsent(writer, 'key', '', { ttlSeconds: 60 }))).toBe(true);
+    expect(await exists('key')).toBe(true);
+  });
+
+  test('the lease of a lost race is revoked after an outage', async () => {
+    const late: Client = await store.client({
+      middleware: [
+        async (call, next) => {
+          if (call.method === 'Txn') {
+            await other.put('key', '');
+            call.onEnd(() => store.isolate(late));
+          }
+          next();
+        },
+      ],
+    });
+    expect(await store.run(putIfAbsent(late, 'key', '', { ttlSeconds: 3_600 }))).toBe(false);
+    store.heal();
+    await store.advance(60_000);
+    expect(await store.run(other.lease.list())).toEqual([]);
+  });
+
+  test.each<[string, () => Promise<unknown>]>([
+    ['cannot be combined with lease', () => client.put('key', '', { ttlSeconds: 5, lease: 7 })],
+    ['cannot be combined with lease', () => putIfAbsent(client, 'key', '', { ttlSeconds: 5, lease: 7 })],
+    ['cannot be combined with ignoreLease', () => client.put('key', '', { ttlSeconds: 5, ignoreLease: true })],
+    ['must be an integer of 1 or more, not 0', () => client.put('key', '', { ttlSeconds: 0 })],
+    ['must be an integer of 1 or more, not 1.5', () => putIfAbsent(client, 'key', '', { ttlSeconds: 1.5 })],
+    ['did you mean "ttlSeconds"', () => putIfAbsent(client, 'key', '', { ttl: 5 } as object)],
+    ['the value of key', () => client.put('key', {} as never, { ttlSeconds: 5 })],
+    ['keepAlive must be true or false', () => client.lease.grant({ ttlSeconds: 5, keepAlive: 'false' as never })],
+    ['in a transaction cannot have ttlSeconds', () => client.stm((tx) => tx.put('key', '', { ttlSeconds: 5 } as object))],
+    [
+      'in a transaction cannot have ttlSeconds',
+      () =>
+        client
+          .txn()
+          .then(put('key', '', { ttlSeconds: 5 } as object))
+          .commit(),
+    ],
+  ])('a mistake is refused with "%s", and leaves no lease', async (message, call) => {
+    await expect(store.run(call)).rejects.toMatchObject({ code: 'invalid-argument', message: expect.stringContaining(message) });
+    expect(await store.run(other.lease.list())).toEqual([]);
+  });
+
+  test('a heartbeat lasts while it is renewed, also beside a frozen member, and then expires without a warning', async () => {
+    const lease = await store.run(client.lease.grant({ ttlSeconds: 10, keepAlive: false }));
+    await store.run(client.put('heartbeat', '', { lease }));
+    const leader = await store.leader();
+    for (const follower of [1, 2, 3].filter((member) => member !== leader)) {
+      store.pause(follower);
+      for (let step = 0; step < 3; step++) {
+        await store.run(() => lease.renew());
+        await store.advance(5_000);
+      }
+      store.resume(follower);
+      await store.advance(1_000);
+    }
+    expect(await exists('heartbeat')).toBe(true);
+    await store.advance(6_000);
+    expect(await exists('heartbeat')).toBe(false);
+    await expect(store.run(() => lease.renew())).rejects.toMatchObject({ code: 'lease-lost' });
+    expect(warnings.codes()).toEqual([]);
+  });
+
+  test('closing the client leaves a lease without keepalive in the store', async () => {
+    const lease = await store.run(client.lease.grant({ ttlSeconds: 60, keepAlive: false }));
+    await store.run(client.put('key', '', { lease }));
+    await client.close();
+    await store.advance(55_000);
+    expect(await exists('key')).toBe(true);
+  });
+
+  test('a lock on such a lease aborts its signal before the next holder starts', async () => {
+    const lease = await store.run(client.lease.grant({ ttlSeconds: 10, keepAlive: false }));
+    const { signal } = await store.run(lock(client, 'report', { lease }));
+    await store.advance(9_000);
+    expect(await store.run(tryLock(other, 'report', () => 'taken'))).toBeUndefined();
+    expect(signal.aborted).toBe(false);
+    expect(await store.run(lock(other, 'report', () => signal.aborted))).toBe(true);
+  });
+});
