@@ -1,4 +1,4 @@
-import type { Mutant } from './mutant.ts';
+import { type Mutant, simulated } from './mutant.ts';
 
 /** Bugs in the SDK's leases, sessions, watches, views, retries and recovery. */
 export const sdkMutants: readonly Mutant[] = [
@@ -36,7 +36,7 @@ export const sdkMutants: readonly Mutant[] = [
         replace: '  #setTimer(): void { if (this.isManual) return;',
       },
     ],
-    finders: [{ file: 'packages/sdk/src/lease/lease.test.ts', test: 'aborts its signal before the server can expire it' }],
+    finders: [{ file: 'packages/sdk/src/lease/lease.test.ts', test: 'aborts its signal before the server can expire it' }, simulated(40)],
   },
   {
     name: 'sdk-session-claimed-twice',
