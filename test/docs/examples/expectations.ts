@@ -134,7 +134,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   },
 
   'docs/guides/testing.md': {
-    prints: [' fail 0', ' pass 7'],
+    prints: [' fail 0', ' pass 8'],
   },
 
   'docs/guides/tutorial.md': { testedBy: 'test/docs/tutorial.slow.test.ts', skips: ['first example', 'compiler'] },

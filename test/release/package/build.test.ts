@@ -53,7 +53,10 @@ test('import and require get one copy of a package', async () => {
 test('the packages work where require cannot load ES modules, as in Jest', async () => {
   const program = `(async () => {
     require('@conclave/frameworks');
-    require('@conclave/testing');
+    const c = await require('@conclave/testing').cluster();
+    const ticked = require('rxjs').firstValueFrom(require('rxjs').interval(60_000, c.scheduler));
+    await c.run(ticked);
+    await c.close();
     const server = await require('@conclave/server').startServer({ listen: '127.0.0.1:0' });
     const client = await require('@conclave/sdk').connect(server.endpoints[0]);
     const { flags, rollout } = require('@conclave/recipes');

@@ -90,11 +90,12 @@ export class Driver {
     this.#pending.clear();
   }
 
-  /** Resolves after `ms` milliseconds, and after the timers that are due at that moment. */
-  async advance(ms: number): Promise<void> {
+  /** Resolves after `ms` milliseconds. Timers that were set later for that same moment are awaited only while `hasDueWork` holds. */
+  async advance(ms: number, hasDueWork: () => boolean): Promise<void> {
     if (!(ms >= 0)) throw new RangeError(`time can only advance by 0 ms or more, not ${ms}`);
     if (ms === Number.POSITIVE_INFINITY) throw new RangeError('time cannot advance for ever: a timer needs a finite delay');
     await this.drive(() => sleep(this.#time, ms), { deadlineMs: ms + deadlineMsDefault });
+    while (hasDueWork()) await this.drive(() => sleep(this.#time, 0));
   }
 
   async until(condition: () => boolean | Promise<boolean>, options?: RunOptions): Promise<void> {

@@ -2,7 +2,7 @@ import { leader } from '@conclave/recipes';
 import { type Client, type ConnectOptions, connect, type Integer } from '@conclave/sdk';
 import type { MemberSettings } from '@conclave/server';
 import { type Runtime, type Transport, warningLog } from '@conclave/wire';
-import type { Subscribable } from 'rxjs';
+import type { SchedulerLike, Subscribable } from 'rxjs';
 import { Machine } from '../machine.ts';
 import { type ExpectOptions, expectMarbles } from '../marbles/expectation.ts';
 import { Recording } from '../marbles/recording.ts';
@@ -11,6 +11,7 @@ import { SimulatedCalls } from '../simulated-calls.ts';
 import { SimulatedPeers } from '../simulated-peers.ts';
 import { VirtualRuntime } from '../virtual-runtime.ts';
 import type { ClusterOptions } from './cluster-options.ts';
+import { ClusterScheduler } from './cluster-scheduler.ts';
 import { Driver, type RunOptions } from './driver.ts';
 import { type HostWorld, MemberHost } from './member-host.ts';
 import { Operator } from './operator.ts';
@@ -39,6 +40,22 @@ export class TestCluster implements AsyncDisposable {
    * in milliseconds.
    */
   readonly runtime: Runtime;
+  /**
+   * RxJS scheduler in virtual time, for `timer`, `debounceTime` and the like. `now()` is `runtime.wall()`. An error that scheduled
+   * work throws rejects the call that advances time. Closing the cluster cancels all work.
+   *
+   * @example
+   * ```ts
+   * import { interval } from 'rxjs';
+   *
+   * let ticks = 0;
+   * interval(60_000, c.scheduler).subscribe(() => ticks++);
+   * await c.advance(300_000);
+   * console.log(ticks); // 5
+   * ```
+   */
+  readonly scheduler: SchedulerLike;
+  readonly #scheduler: ClusterScheduler;
   readonly #driver: Driver;
   readonly #random: Random;
   readonly #time: VirtualRuntime;
@@ -55,6 +72,8 @@ export class TestCluster implements AsyncDisposable {
     this.#random = new Random(seed);
     this.#time = new VirtualRuntime({ seed, sharesTurns: true });
     this.runtime = this.#time;
+    this.#scheduler = new ClusterScheduler(this.#time);
+    this.scheduler = this.#scheduler;
     this.#driver = new Driver(this.#time);
     const [least, most] = delayMs;
     this.#calls = new SimulatedCalls(this.#time, { delayMs: () => least + this.#random.below(most - least + 1) });
@@ -170,7 +189,7 @@ export class TestCluster implements AsyncDisposable {
    * ```
    */
   advance(ms: number): Promise<void> {
-    return this.#driver.advance(ms);
+    return this.#driver.advance(ms, () => this.#scheduler.hasDueWork);
   }
 
   /**
@@ -504,6 +523,8 @@ export class TestCluster implements AsyncDisposable {
    * ```
    */
   async close(): Promise<void> {
+    // Closing a client takes virtual time, in which a forgotten interval would go on using it.
+    this.#scheduler.close();
     for (const client of this.#machines.keys()) await client.close();
     this.#machines.clear();
     for (const { machine } of this.#hosts) machine.kill();
