@@ -18,7 +18,7 @@ export type { LeadHealthCheck, LeadHealthOptions } from './election/candidate-he
 export { type LeadBody, type LeadOptions, lead } from './election/lead.ts';
 export { type CampaignOptions, campaign, type Leadership } from './election/leadership.ts';
 export { type Leader, leader, observe } from './election/observe.ts';
-export type { FlagDefaults, FlagName, FlagValue } from './flags/declaration.ts';
+export type { FlagDefaults, FlagName, FlagValue, PlainFlag } from './flags/declaration.ts';
 export type { FlagChange } from './flags/flag-change.ts';
 export type { FlagContext, FlagDefinition } from './flags/flag-definition.ts';
 export type { FlagDifference, FlagEditOptions, FlagImport, FlagImportOptions, ManualFlagChange } from './flags/flag-editor.ts';

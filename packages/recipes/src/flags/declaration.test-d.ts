@@ -28,6 +28,14 @@ shop.select((now) => now.value('page-sise'));
 shop.boolean('page-size', false);
 // @ts-expect-error: the flag is a number
 shop.details('page-size', 'ten');
+await shop.set('page-size', 30);
+await shop.set('dark-mode', true);
+await shop.set('dark-mode', rollout());
+await shop.set(anyName, 'a flag of another program');
+// @ts-expect-error: the flag is a number
+await shop.set('page-size', '30');
+// @ts-expect-error: the flag is a list
+await shop.set('sizes', 's');
 
 const defaults = { 'dark-mode': false, 'page-size': 20 } as const;
 const tested: Flags<typeof defaults> = await flags(undefined, 'shop', { defaults, fixed: { 'page-size': 5, 'dark-mode': rollout() } });
@@ -54,3 +62,7 @@ expectTypeOf<Awaited<ReturnType<typeof flags>>>().toEqualTypeOf<Flags>();
 const plain = await flags(undefined, 'shop', { fixed: { color: 'red' } });
 expectTypeOf(plain).toEqualTypeOf<Flags>();
 plain.boolean(anyName, false);
+await plain.set('color', 'blue');
+await plain.set(anyName, 30);
+// @ts-expect-error: an object must be a definition
+await plain.set('sizes', ['s']);

@@ -49,6 +49,20 @@ export type FlagValue<Default> = Default extends boolean
       ? string
       : Default;
 
+/**
+ * Value that `set` takes in place of a definition, and gives to everyone. A declared flag takes only the type of its default.
+ *
+ * @example
+ * ```ts
+ * import type { PlainFlag } from '@conclave/recipes';
+ *
+ * const size: PlainFlag<{ 'page-size': number }, 'page-size'> = 30;
+ * ```
+ */
+export type PlainFlag<Declared = FlagDefaults, Name extends string = string> = Name extends keyof Declared
+  ? Extract<FlagValue<Declared[Name]>, boolean | number | string>
+  : boolean | number | string;
+
 export const flagTypes = ['boolean', 'string', 'number', 'object'] as const;
 export type FlagType = (typeof flagTypes)[number];
 

@@ -11,6 +11,7 @@ import type { Snapshot, StoredKey, Writes } from '../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../core/options.ts';
 import { audienceOf } from './audience.ts';
 import { sentenceOf, summarizeFlagEdit } from './change-summary.ts';
+import type { PlainFlag } from './declaration.ts';
 import { fromStored, toStored } from './description.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
 import type { FlagCompiler } from './flag-compiler.ts';
@@ -19,7 +20,7 @@ import { type FlagContent, type FlagFile, fromKilled, readFlagFile } from './fla
 import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
 import { type FlagLayout, flagsRoot, placeOf } from './layout.ts';
 import { isRollout, keepingBucketsOf, withPercent } from './rollout.ts';
-import type { ShortFlag } from './short-form.ts';
+import { expanded, isPlain, type ShortFlag } from './short-form.ts';
 
 export interface FlagEditOptions {
   /** Rejects with `conflict` if the flag was changed or killed after this revision, such as that in the list. Default: no check. */
@@ -141,7 +142,7 @@ export class FlagEditor {
   }
 
   /** Returns a function that writes the flag as it is now, even if the caller modifies it in between. */
-  setter(name: string, flag: FlagDefinition | undefined): (options: Options) => Promise<bigint> {
+  setter(name: string, flag: FlagDefinition | PlainFlag | undefined): (options: Options) => Promise<bigint> {
     const key = this.#init.layout.keyOf('flag', name);
     const textAfter = this.writerOf(name, flag);
     const plan = (now: Snapshot): Writes => new Map([[key, textAfter(now.keys.get(key)?.value)]]);
@@ -301,9 +302,13 @@ export class FlagEditor {
   }
 
   /** Returns a function that gives the text to store for a flag of a program, in place of the old text. */
-  writerOf(name: string, flag: FlagDefinition | undefined): (old: string | undefined) => string | undefined {
+  writerOf(name: string, flag: FlagDefinition | PlainFlag | undefined): (old: string | undefined) => string | undefined {
     if (flag === undefined) return () => undefined;
-    if (typeof flag !== 'object' || flag === null) throw invalidArgument(`the flag ${name} must be an object with state and variants`);
+    if (typeof flag === 'number' && !Number.isFinite(flag))
+      throw invalidArgument(`the flag ${name} cannot be ${flag}, which JSON does not have: pass a finite number`);
+    if (isPlain(flag)) return (oldText) => toStored(expanded(name, flag, Object(tryParse(oldText))));
+    if (typeof flag !== 'object' || flag === null)
+      throw invalidArgument(`the flag ${name} must be an object with state and variants, or a boolean, a number or a text`);
     definitionTable.check(flag);
     const text = toJson(this.#init.client, `the flag ${name}`, flag);
     return (oldText) => {

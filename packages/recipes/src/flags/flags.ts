@@ -4,7 +4,7 @@ import type { Authorship } from '../core/journal/journal.ts';
 import type { StoredKey } from '../core/key-store.ts';
 import { aFunction, aRevision, assertValue, OptionTable, rule } from '../core/options.ts';
 import { selectFrom } from '../core/snapshot.ts';
-import type { Declaration, FlagDefaults } from './declaration.ts';
+import type { Declaration, FlagDefaults, PlainFlag } from './declaration.ts';
 import { type FlagChange, readChanges } from './flag-change.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
 import {
@@ -181,12 +181,23 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
 
   /**
    * Validates a flag and writes it. `undefined` removes it. Resolves with the revision, once the flag is in use. A killed flag
-   * stays killed.
+   * stays killed. A boolean, number or text is the value for everyone, as in a file: it replaces the variants, rules and metadata,
+   * and keeps the description.
    *
    * @throws ConclaveError `invalid-value` for a flag that is invalid, names an unknown variant, or refers to a missing evaluator;
    * `conflict`, `unavailable`, `deadline-exceeded`, …
+   * @example
+   * ```ts
+   * const shop = await flags(client, 'shop');
+   * await shop.set('page-size', 30, { by: 'ada' });
+   * console.log(shop.number('page-size', 20)); // 30
+   * ```
    */
-  async set(name: string, flag: FlagDefinition | undefined, options?: FlagWriteOptions): Promise<bigint> {
+  async set<Name extends string>(
+    name: Name,
+    flag: FlagDefinition | PlainFlag<Declared, Name> | undefined,
+    options?: FlagWriteOptions,
+  ): Promise<bigint> {
     return await this.#writeQueued(writeTable, options, this.#editor.setter(name, flag));
   }
 
@@ -317,7 +328,7 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
    *   console.log(context.targetingKey, old, variant); // ada undefined on
    * ```
    */
-  preview(name: string, flag: FlagDefinition | undefined, contexts: readonly FlagContext[]): readonly FlagPreview[] {
+  preview(name: string, flag: FlagDefinition | PlainFlag | undefined, contexts: readonly FlagContext[]): readonly FlagPreview[] {
     assertValue('the contexts of preview', contexts, rule("a list such as [{ targetingKey: 'ada' }]", Array.isArray));
     const { client, compiler, layout, current } = this.#init;
     const key = layout.keyOf('flag', name);

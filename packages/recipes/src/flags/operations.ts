@@ -18,6 +18,7 @@ import { type Changed, type ChangeOptions, OperationTable, type Operator, readTa
 import { type StagedRun, type StageOptions, stageRules } from '../core/operations/stages.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
+import type { PlainFlag } from './declaration.ts';
 import { FlagCompiler } from './flag-compiler.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
 import {
@@ -200,8 +201,8 @@ export class FlagOperations {
     return await (await editorOf(client, project)).import(file, { ...checked, ...authorshipIn(checked, by) });
   }
 
-  /** Creates or replaces a flag. */
-  async set(project: string, name: string, flag: FlagDefinition, options: FlagChangeOptions = {}): Promise<Changed> {
+  /** Creates or replaces a flag. A boolean, number or text is the value for everyone, as in a file. */
+  async set(project: string, name: string, flag: FlagDefinition | PlainFlag, options: FlagChangeOptions = {}): Promise<Changed> {
     return await this.#change(project, tables.edit, options, (editor, given) => editor.setter(name, flag ?? null)(given));
   }
 

@@ -46,6 +46,15 @@ describe('a rollout in stages', () => {
     expect(await reasons()).toEqual([1, 2, 3].map((at) => `stage ${at} of 3 of the rollout ${run.state.id} (its reason: launch)`));
   });
 
+  test('ends when the flag gets a plain value, and leaves that value', async () => {
+    const { c, bob, start } = await shopWith();
+    const run = await start();
+    await c.run(bob.flags.set('shop', 'dark', false));
+    await c.advance(100_000);
+    expect(run.state).toMatchObject({ outcome: 'superseded', stage: 1 });
+    expect((await c.run(bob.flags.list())).flags[0]?.definition).toEqual(plain);
+  });
+
   test.each([
     ['a percentage', rollout({ percent: 0.5 })],
     ['no rule', plain],

@@ -1,4 +1,4 @@
-import { flags } from '@conclave/recipes';
+import { flags, rollout } from '@conclave/recipes';
 import { expect, test } from 'vitest';
 
 const file = `metadata: { team: shop }
@@ -72,4 +72,31 @@ test.each([
   await using shop = await flags(undefined, 'shop', { fixed: {} });
   await expect(shop.import(`flags:\n  good: true\n  dark: ${entry}`)).rejects.toThrow(message);
   expect(shop.list()).toEqual([]);
+});
+
+test.each([true, false, 30, -0.5, 0, '', '30', 'true'])('set stores %j as a file does, and keeps the description', async (value) => {
+  const fixed = { dark: { description: 'At night', ...rollout({ percent: 10 }) } };
+  await using shop = await flags(undefined, 'shop', { fixed });
+  await using imported = await flags(undefined, 'shop', { fixed });
+  await shop.set('dark', value);
+  await imported.import({ flags: { dark: value } });
+  expect(shop.export().file).toEqual(imported.export().file);
+  expect(shop.list({})).toMatchObject([{ description: 'At night', evaluation: { value } }]);
+});
+
+test('a plain value revives no killed flag, and can be previewed and rolled back', async () => {
+  await using shop = await flags(undefined, 'shop', { fixed: { dark: rollout({ percent: 10 }) } });
+  expect(shop.preview('dark', true, [{}])).toEqual([{ context: {}, old: 'off', variant: 'on' }]);
+  await Promise.all([shop.set('dark', true), shop.kill('dark')]);
+  await shop.set('dark', true);
+  expect(shop.boolean('dark', false)).toBe(false);
+  await shop.revive('dark');
+  expect(shop.boolean('dark', false)).toBe(true);
+  await shop.rollBack('dark');
+  expect(shop.list()[0]?.percent).toBe(10);
+});
+
+test.each([Number.NaN, Number.POSITIVE_INFINITY, null, 30n])('set refuses %s', async (value) => {
+  await using shop = await flags(undefined, 'shop', { fixed: {} });
+  await expect(shop.set('size', value as number)).rejects.toMatchObject({ code: 'invalid-argument' });
 });

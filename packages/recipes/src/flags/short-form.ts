@@ -43,6 +43,10 @@ export function expanded(name: string, given: unknown, old: FlagDefinition): unk
   }
 }
 
+export function isPlain(given: unknown): given is boolean | number | string {
+  return typeof given === 'boolean' || typeof given === 'number' || typeof given === 'string';
+}
+
 /** Returns a flag with a single value. */
 export function always(value: JsonValue): FlagDefinition {
   return { state: 'ENABLED', variants: { fixed: value }, defaultVariant: 'fixed' };
