@@ -160,9 +160,11 @@ export const calls = {
     const { rollout } = await import('@conclave/recipes');
     return await ops.flags.set(project, name, { description, ...rollout({ percent, users }) }, { ifRevision: 0, ...by });
   }),
-  'flags.set': write((ops, { project, name, definition, ifRevision }: Flag & Seen & { definition: FlagDefinition }, by) =>
-    ops.flags.set(project, name, definition, { ifRevision, ...by }),
-  ),
+  'flags.set': write((ops, { project, name, definition, ifRevision }: Flag & Seen & { definition: FlagDefinition }, by) => {
+    // The operations would take a plain value, and drop the rules without a question.
+    if (typeof definition !== 'object') throw badRequest(`the flag ${name} must be an object with state and variants`);
+    return ops.flags.set(project, name, definition, { ifRevision, ...by });
+  }),
   'flags.setDescription': write((ops, { project, name, description, ifRevision }: Flag & Seen & { description: string }, by) =>
     ops.flags.setDescription(project, name, description, { ifRevision, ...by }),
   ),

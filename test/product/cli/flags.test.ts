@@ -1,9 +1,9 @@
-// Tests of what the command says about declared flags and about imports.
+// Tests of what the command says about declared flags, imports and plain values.
 import { flags } from '@conclave/recipes';
 import { connect, prefix } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import { beforeAll, beforeEach, expect, test } from 'vitest';
-import { inProcess } from './conclave.ts';
+import { hasTerminal, inProcess, inTerminal } from './conclave.ts';
 
 let server: Awaited<ReturnType<typeof launchServer>>;
 let tests = 0;
@@ -109,4 +109,88 @@ test('a dry run and an export name a killed flag', async () => {
   await run('flags kill shop dark --yes');
   expect((await run('flags import shop - --dry-run', 'flags: { dark: true }')).stderr).toContain('dark is killed, and stays so');
   expect((await run('flags export shop')).stderr).toContain('dark is killed, so the file disables it');
+});
+
+const definitionOf = async (name: string): Promise<unknown> =>
+  JSON.parse((await run(`flags show shop ${name} --json`)).stdout).flags[0].definition;
+
+test.each(['30', '-5', '-0.5', '0.50', '1e3', '007', '0x1f', 'true', 'False', 'on', 'blue', '1.2.3', '"30"', '"true"', '""'])(
+  'set reads the value %s as a file does',
+  async (value) => {
+    await run('flags import shop -', `flags:\n  imported: ${value}`);
+    expect(await run(`flags set shop size ${value}`)).toMatchObject({ code: 0, stdout: expect.stringContaining('Created size') });
+    expect(await definitionOf('size')).toEqual(await definitionOf('imported'));
+  },
+);
+
+test.each([
+  ['size big --yes', /has the type number.*type string: pass a number/],
+  ['dark 1 --yes', 'pass true or false'],
+  ['color 30 --yes', `'"30"'`],
+  ['size 30 --percent 5', 'not both'],
+  ['color ', 'it is empty'],
+  ['color null', 'not a boolean, a number or a text'],
+  ['color {"a":1}', '--file'],
+  ['size 12345678901234567890', 'too large'],
+  ['size --file - --yes', 'must be an object'],
+])('set refuses "%s", and writes nothing', async (words, message) => {
+  const file = 'flags: { size: 20, dark: true, color: blue }';
+  await run('flags import shop -', file);
+  const { code, stderr } = await run(`flags set shop ${words}`, 'true');
+  expect(stderr).toMatch(message);
+  expect(code).toBe(2);
+  expect((await run('flags import shop - --dry-run --exit-code', file)).code).toBe(0);
+});
+
+test('a value replaces another without a question, as a change by hand that can be undone', async () => {
+  await run('flags import shop -', 'flags: { size: 20 }');
+  expect(JSON.parse((await run('flags set shop size 20 --json')).stdout)).toEqual({ revision: '0' });
+  expect(JSON.parse((await run('flags set shop size 40 --dry-run --json')).stdout).definition.variants).toEqual({ fixed: 40 });
+  expect((await run('flags set shop size 30 --by bob')).code).toBe(0);
+  expect((await run('flags history shop size')).stdout).toMatch(/bob .*20.* → .*30/);
+  expect((await run('flags import shop - --protect-manual --yes', 'flags: { size: 20 }')).stderr).toContain('made by hand');
+  await run('flags undo shop size --yes');
+  expect(await definitionOf('size')).toMatchObject({ variants: { fixed: 20 } });
+  expect((await run('flags set shop sise 30')).stderr).toContain('sise is new, and size exists');
+});
+
+test.each([
+  ['{ rollout: { users: [ada] } }', 'Its targeting is dropped'],
+  ['{ state: DISABLED, variants: { on: true }, defaultVariant: on }', 'becomes enabled'],
+])('a value replaces the flag %s only after a confirmation', async (flag, reason) => {
+  await run('flags import shop -', `flags: { dark: ${flag} }`);
+  const before = await definitionOf('dark');
+  expect(await run('flags set shop dark true --json')).toMatchObject({ code: 7, stdout: '', stderr: expect.stringContaining(reason) });
+  expect(await definitionOf('dark')).toEqual(before);
+  await run('flags set shop dark true --yes');
+  expect((await run('flags list shop')).stdout).toMatch(/enabled +always on/);
+});
+
+test('a value revives no killed flag, also if that was removed', async () => {
+  await run('flags set shop size 20');
+  await run('flags kill shop size');
+  expect((await run('flags set shop size big')).stderr).toContain('has the type number');
+  expect((await run('flags set shop size 30')).stderr).toContain('size is killed');
+  await run('flags remove shop size --yes');
+  expect((await run('flags set shop size 40')).code).toBe(0);
+  expect((await run('flags list shop')).stdout).toContain('nobody (always 40 once revived)');
+});
+
+test.runIf(hasTerminal)('a kill during the question stops the write of a value', async () => {
+  await run('flags create shop dark --percent 10');
+  const asking = inTerminal(['flags', 'set', 'shop', 'dark', 'true'], { url: url() });
+  await asking.until('[y/N]');
+  await run('flags kill shop dark');
+  asking.type('y\r');
+  expect((await asking.ended).stdout).toContain('nothing was written');
+  expect((await run('flags list shop')).stdout).toContain('nobody (10% once revived)');
+});
+
+test('lists show a plain value as text', async () => {
+  await run('flags import shop -', 'flags: { size: 725, label: "725", odd: "$& \\e[2J\\u202e" }');
+  const { stdout } = await run('flags shop');
+  expect(stdout).toMatch(/size +enabled +always 725 /);
+  expect(stdout).toMatch(/label +enabled +always "725" /);
+  expect(stdout).toContain(String.raw`always "$& \u001b[2J\u202e"`);
+  expect((await run('flags show shop odd')).stdout).toContain(String.raw`"$& \u001b[2J\u202e" for everyone.`);
 });

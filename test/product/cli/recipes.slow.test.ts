@@ -244,6 +244,9 @@ onEveryTarget('conclave', (target) => {
     await output('flags set shop dark --users ada --percent 10 --yes');
     expect(await output('flags list')).toMatch(/shop +dark +enabled +by a rule, otherwise 10%/);
     expect(await output('flags history shop dark')).toContain('on 0% → by a rule, otherwise on 10%');
+    await output('flags set shop dark true --yes');
+    await output('flags set shop size -5');
+    expect(await output('flags list shop')).toMatch(/dark +enabled +always on .*\nshop +size +enabled +always -5 /);
   });
 
   test('lets no stored control character through, and names keys that it cannot read', async () => {

@@ -26,6 +26,7 @@ beforeAll(async () => {
   await register(client, 'broker', { id: 'one', address, metadata: { apiKey: 'hunter2' } });
   await schedule(client, 'report', '0 0 1 1 *', fail);
   await ops.flags.set('shop', 'api-key', definition);
+  await ops.flags.set('plain', 'api-key', 'hunter2');
   await ops.config.set({ service: 'cart' }, 'host', 'db', { reason: `moved from ${address}` });
   return () => client.close().finally(() => server.close());
 });
@@ -47,6 +48,9 @@ test.each([
   ['flags eval shop', 'api-key'],
   ['flags history shop', 'api-key'],
   ['flags set shop api-key --percent 5 --dry-run', 'Before'],
+  ['flags set shop api-key hunter2-new --dry-run', '(secret)'],
+  ['flags list plain', 'always "(secret)"'],
+  ['flags show plain api-key', '"(secret)" for everyone'],
   ['flags undo shop --dry-run', 'api-key'],
   ['changes', 'moved from'],
   ['config why cart host', 'moved from'],
@@ -62,6 +66,7 @@ test.each([
   ['flags import shop - --dry-run', 'api-key'],
   ['flags import shop - --dry-run --json', '(secret)'],
   ['flags import other - --json', '(secret)'],
+  ['flags set third api-key hunter2', '(secret)'],
   ['leaders depose primary', '@broker'],
   ['lead primary --wait 0s -- true', 'is held by'],
 ])('%s hides the secret', async (line, text) => {

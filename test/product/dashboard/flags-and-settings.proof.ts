@@ -91,6 +91,14 @@ test('does not overwrite a change that was made while the editor was open', asyn
   expect((await flagOf('race'))?.audience).toBe('On for the user "ada"; otherwise on for 40 % of users; off for everyone else.');
 });
 
+test('lists a plain value as text, and hides a secret one', async () => {
+  await ops.flags.set('shop', 'plain-banner', '<b>$&</b>');
+  await ops.flags.set('shop', 'plain-password', 'hunter2');
+  await show(page, 'flags?q=plain-');
+  await see(page, '"<b>$&</b>" for everyone.');
+  await see(page, '"(secret)" for everyone.');
+});
+
 test('describes a flag, switches it on and off, and deletes it', async () => {
   await ops.flags.set('shop', 'api-key', { state: 'DISABLED', variants: { main: 'hunter2' }, defaultVariant: 'main' });
   await show(page, 'flags?q=api-key');

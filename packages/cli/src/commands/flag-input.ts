@@ -1,5 +1,5 @@
 /** Definitions and contexts of flags from the command line. */
-import type { FlagContext, FlagDefinition } from '@conclave/recipes';
+import type { FlagContext, FlagDefinition, PlainFlag } from '@conclave/recipes';
 import { type Parameters, reasonOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
@@ -40,13 +40,36 @@ export function parsePercent(text: string): number {
   return Number.parseFloat(text);
 }
 
+/** Reads a value as YAML does in a file of flags, but takes `#` and `:` as text. The errors do not quote it, since it may be a secret. */
+export function parsePlainFlag(text: string): PlainFlag {
+  const quoting = `for a text, put double quotes inside those of the shell, as in '"text"'`;
+  // An unset variable in a script must not empty a flag.
+  if (text === '') throw new Error(`it is empty: pass '""' for an empty text`);
+  if (/^(true|True|TRUE|false|False|FALSE)$/.test(text)) return text.toLowerCase() === 'true';
+  if (/^([-+]?(\.\d+|\d+(\.\d*)?)([eE][-+]?\d+)?|0x[\da-fA-F]+|0o[0-7]+)$/.test(text)) {
+    const number = Number(text);
+    if (!Number.isFinite(number) || (/^[-+]?\d+$|^0[xo]/.test(text) && !Number.isSafeInteger(number)))
+      throw new Error(`the number is too large to be stored exactly: ${quoting}`);
+    return number;
+  }
+  if (/^([[{]|(null|~|[-+]?\.inf|\.nan)$)/i.test(text))
+    throw new Error(`it is not a boolean, a number or a text: pass a whole definition with --file, or, ${quoting}`);
+  return text.startsWith('"') ? (parseJson(text) as string) : text;
+}
+
 export async function definitionOf({ file, percent, users, when, splitBy }: Definition, cli: Context): Promise<FlagDefinition> {
   if (file !== undefined) {
     if ((percent ?? users ?? when ?? splitBy) !== undefined)
       throw new Failure('usage', '--file has the whole definition: pass no other part of it');
     const text = await cli.readText(file);
     try {
-      return parseJson(text) as FlagDefinition;
+      const definition = parseJson(text);
+      // The operations would take a plain value, without the check of its type.
+      if (typeof definition !== 'object')
+        throw new Error(
+          'a definition must be an object with state and variants: pass a plain value as the last argument of "conclave flags set"',
+        );
+      return definition as FlagDefinition;
     } catch (error) {
       throw new Failure('usage', `${file}: ${(error as Error).message}`);
     }

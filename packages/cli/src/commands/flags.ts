@@ -1,4 +1,4 @@
-import type { FlagContext, FlagDefinition } from '@conclave/recipes';
+import type { FlagContext, FlagDefinition, PlainFlag } from '@conclave/recipes';
 import type { FlagImport, FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
@@ -6,6 +6,7 @@ import { assertPermitted, exitCodes, Failure, failureOf, nearest, notFound } fro
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import {
+  audienceSentence,
   differenceLines,
   evaluations,
   flagDetails,
@@ -15,10 +16,19 @@ import {
   summaryLine,
 } from '../output/flags.ts';
 import { details, type View } from '../output/layout.ts';
-import { count, jsonText, shellWord } from '../output/text.ts';
+import { brief, count, jsonText, shellWord } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
 import { adoptEqualValues, historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
-import { type Attribute, contextOf, type Definition, definitionOf, definitionOptions, parseAttribute, parsePercent } from './flag-input.ts';
+import {
+  type Attribute,
+  contextOf,
+  type Definition,
+  definitionOf,
+  definitionOptions,
+  parseAttribute,
+  parsePercent,
+  parsePlainFlag,
+} from './flag-input.ts';
 import { checkDetails, type StageInput, Stages, stageOptions } from './stages.ts';
 
 interface Named {
@@ -121,14 +131,26 @@ const create: Command<Named & Definition & { description?: string }> = {
   },
 };
 
-const set: Command<Named & Definition> = {
+const set: Command<Named & Definition & { value?: PlainFlag }> = {
   name: 'set',
-  summary: 'Replace the whole rule of a flag',
-  examples: [['Give a flag to all of two countries', 'conclave flags set shop new-checkout --when country=de,at']],
-  ...named,
+  summary: 'Give a flag one value for everyone, or replace its whole rule',
+  details: [
+    'A value works as in a file of flags: it creates a missing flag, and revives no killed one. The command refuses a value of another type, and asks before it drops targeting, or replaces a disabled or invalid flag.',
+    `A value is a number or a boolean if it looks like one. Put double quotes around it to make it a text, as in '"1.10"'.`,
+  ],
+  examples: [
+    ['Give a flag to all of two countries', 'conclave flags set shop new-checkout --when country=de,at'],
+    ['Give everyone the same value', 'conclave flags set shop page-size 30'],
+  ],
+  arguments: {
+    ...named.arguments,
+    '[value]': { help: 'Boolean, number or text, in place of the options for a rule', parse: parsePlainFlag },
+  },
   options: { ...definitionOptions, ...confirmOptions },
+  complete: completeNames,
   async run(input, cli) {
-    const { project, flag } = input;
+    const { project, flag, value } = input;
+    if (value !== undefined) return await setValue(input, value, cli);
     const definition = await definitionOf(input, cli);
     const old = await readFlag(input, cli);
     const plan = [
@@ -415,6 +437,67 @@ export const flags: Command<{ project?: string }> = {
   verbs: [list, show, evaluate, kill, revive, rollout, create, set, describe, remove, history, undo, importFile, exportFile],
 };
 
+async function setValue(input: Named & Definition, value: PlainFlag, cli: Context): Promise<void> {
+  const { project, flag, file, percent, users, when, splitBy } = input;
+  if ((file ?? percent ?? users ?? when ?? splitBy) !== undefined)
+    throw new Failure('usage', 'a value is for everyone: pass it, or the options for a rule, not both');
+  const { flags } = await cli.operations();
+  const all = await flags.list({ project, ...cli.request });
+  const listed = all.flags.find(({ name }) => name === flag);
+  // The kill switch of a removed flag is listed too.
+  const old = listed?.definition === null && listed.invalidText === null ? undefined : listed;
+  if (old === undefined) assertPermitted(all);
+  else assertSameType(old, value);
+  const [difference] = (await flags.import(project, { flags: { [flag]: value } }, { preview: true, ...cli.request })).differences;
+  const hide = await cli.hider();
+  const shown = brief(JSON.stringify(hide({ name: flag, definition: null, value }).value));
+  const data = { flag: old ?? null, definition: difference?.value ?? old?.definition };
+  if (difference === undefined) {
+    const same = `${flag} in ${project} is ${shown} already.`;
+    if (!cli.isDryRun(same, data)) cli.show({ revision: '0' }, same);
+  } else {
+    const hidden = hiddenDifference(difference, hide);
+    const step = `${flag} in ${all.flags.length === 0 ? 'the new project ' : ''}${project} with ${shown} for everyone`;
+    const risk = old && riskOfValue(old);
+    const plan = [`This ${old ? 'replaces' : 'creates'} ${step}.`, risk, differenceLines([hidden])];
+    if (risk === undefined ? cli.isDryRun(plan, data) : !(await cli.confirm('Replace it?', plan, data))) return;
+    // The type and the rules were checked at this revision, so a later change or kill of the flag must stop the write.
+    const changed = await flags.set(project, flag, value, { ifRevision: all.revision, ...cli.change });
+    cli.show(changed, [`${old ? 'Replaced' : 'Created'} ${step} (revision ${changed.revision}).`, old && summaryLine(hidden)]);
+  }
+  if (listed === undefined) warnIfSimilar(flag, all, cli);
+  else warnIfOff(listed, cli);
+}
+
+function warnIfSimilar(flag: string, { flags }: FlagList, cli: Context): void {
+  const names = flags.map(({ name }) => name);
+  const similar = nearest(flag, names);
+  if (similar !== undefined) cli.terminal.warn(`the flag ${flag} is new, and ${similar} exists: check the name`);
+}
+
+/** Refuses a value that the callers of the flag would ignore in favour of their defaults. */
+function assertSameType({ name, definition }: FlagInfo, value: PlainFlag): void {
+  const [stored = value] = Object.values(definition?.variants ?? {});
+  if (typeof stored === typeof value) return;
+  const remedies: Readonly<Record<string, string>> = {
+    boolean: 'pass true or false',
+    number: 'pass a number',
+    string: `put double quotes inside those of the shell, as in '"30"'`,
+  };
+  throw new Failure(
+    'usage',
+    `${name} has the type ${typeof stored}, and the value has the type ${typeof value}: ${remedies[typeof stored] ?? 'pass a definition with --file'}`,
+    'To change the type, pass a whole definition with --file.',
+  );
+}
+
+/** Returns the reason to ask before a plain value replaces a flag, if there is one. */
+function riskOfValue({ definition }: FlagInfo): string | undefined {
+  if (definition === null) return 'The flag is invalid, and any targeting in it is dropped.';
+  if (JSON.stringify(definition.targeting ?? {}) !== '{}') return 'Its targeting is dropped, which also ends a rollout in stages.';
+  return definition.state === 'DISABLED' ? 'The flag is disabled, and becomes enabled.' : undefined;
+}
+
 async function rollOutInStages({ project, flag }: Named, stages: Stages, cli: Context): Promise<void> {
   const old = await readFlag({ project, flag }, cli);
   const ops = await cli.operations();
@@ -494,12 +577,12 @@ async function definitionText(name: string, definition: unknown, cli: Context): 
 }
 
 async function audienceLine(flag: FlagInfo, cli: Context): Promise<View> {
-  return `Now: ${(await cli.forPeople(flag)).audience}`;
+  return `Now: ${audienceSentence(await cli.forPeople(flag))}`;
 }
 
 /** Puts the effect of a definition into words, as the history will. */
 async function differenceOf({ project, flag }: Named, definition: FlagDefinition, cli: Context): Promise<View> {
-  // The import below would take a short form, which a single flag cannot have.
+  // The import below would take a short form, which a definition cannot have.
   if (Object(definition).variants === undefined) return `It would be refused: the flag ${flag} must be an object with state and variants`;
   const { flags } = await cli.operations();
   try {

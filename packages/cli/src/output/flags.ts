@@ -39,7 +39,7 @@ export function flagDetails(flag: FlagInfo, { evaluators, mismatches: [mismatch]
     ['Flag', `${flag.name} in ${flag.project}`],
     ['Description', flag.description ?? null],
     ['State', stateOf(flag)],
-    ['Who gets it', flag.audience ?? null],
+    ['Who gets it', audienceSentence(flag)],
     flag.issue !== null && ['Issue', tinted('bad', flag.issue)],
     flag.declaredBy !== undefined && ['Declared by', flag.declaredBy.join(', ')],
     mismatch !== undefined && ['In the code', mismatchText(mismatch)],
@@ -105,6 +105,18 @@ export function manualChangeWarning({ kind, name, at, by, reason }: ManualFlagCh
   return `the ${kind} ${name} was changed outside an import, ${origin}. The import ${effect} that change: to keep it, put it into the file`;
 }
 
+/** Says who gets a flag whose secrets are hidden already. The operations name only variants, because a value may be a secret. */
+export function audienceSentence({ audience, definition }: FlagInfo): string | null {
+  const value = plainValueOf(definition);
+  return audience?.replace('"fixed" for everyone', (words) => (value === undefined ? words : `${value} for everyone`)) ?? null;
+}
+
+/** Returns the value of a flag that was written as a plain value. The name of its variant says nothing. */
+function plainValueOf(definition: FlagInfo['definition']): string | undefined {
+  if (definition?.defaultVariant !== 'fixed' || JSON.stringify(definition.targeting ?? {}) !== '{}') return undefined;
+  return brief(JSON.stringify(definition.variants['fixed'] ?? null), 60);
+}
+
 function mismatchText({ kind, message }: FlagMismatch): Text {
   return tinted(kind === 'undeclared' ? 'dim' : 'warn', message);
 }
@@ -124,7 +136,8 @@ function audienceOf(flag: FlagInfo): Text {
 function ruleSummary({ percent, definition }: FlagInfo): string | null {
   if (definition === null) return null;
   const rule = JSON.stringify(definition.targeting ?? {});
-  if (percent === null) return rule === '{}' ? `always ${definition.defaultVariant ?? "the caller's default"}` : 'by a rule';
+  if (percent === null)
+    return rule === '{}' ? `always ${plainValueOf(definition) ?? definition.defaultVariant ?? "the caller's default"}` : 'by a rule';
   if (isOfAll(definition.targeting)) return `${percent}%`;
   return isOfRest(definition.targeting) ? `by a rule, otherwise ${percent}%` : `${percent}% within a rule`;
 }

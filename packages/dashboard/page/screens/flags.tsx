@@ -2,6 +2,7 @@ import type { FlagContext, FlagDefinition } from '@conclave/recipes';
 import type { FlagInfo, FlagMismatch, FlagRuleResult } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
+import { audienceOf } from '../audience.ts';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field, Switch, useCanWrite } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
@@ -152,7 +153,7 @@ function All() {
                   },
                   { title: 'Project', cell: ({ project }) => project },
                   { title: 'State', cell: (flag) => <State flag={flag} /> },
-                  { title: 'Who gets it', kind: 'wide', cell: ({ audience }) => audience },
+                  { title: 'Who gets it', kind: 'wide', cell: audienceOf },
                   list.rows.some(({ declaredBy }) => declaredBy) && {
                     title: 'Declared by',
                     cell: ({ declaredBy }) => declaredBy?.join(', '),
@@ -272,7 +273,8 @@ function State({ flag }: { flag: FlagInfo }) {
   );
 }
 
-function SwitchOff({ flag: { project, name, audience } }: { flag: FlagInfo }) {
+function SwitchOff({ flag }: { flag: FlagInfo }) {
+  const { project, name } = flag;
   return (
     <Dialog
       title={`Switch off ${name}?`}
@@ -282,12 +284,13 @@ function SwitchOff({ flag: { project, name, audience } }: { flag: FlagInfo }) {
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
       <p>This kills the flag: every caller gets the default in its code at once. The rules are kept until you switch it on again.</p>
-      <p class="muted">Now: {audience}</p>
+      <p class="muted">Now: {audienceOf(flag)}</p>
     </Dialog>
   );
 }
 
-function SwitchOn({ flag: { project, name, state, definition, audience, revision } }: { flag: FlagInfo }) {
+function SwitchOn({ flag }: { flag: FlagInfo }) {
+  const { project, name, state, definition, revision } = flag;
   const staysOff = state === 'killed' && definition?.state !== 'ENABLED';
   const why = definition === null ? 'invalid' : 'disabled in its definition';
   return (
@@ -297,19 +300,19 @@ function SwitchOn({ flag: { project, name, state, definition, audience, revision
       done={staysOff ? `${name} is no longer killed, but still ${why}.` : `${name} is switched on.`}
       run={(reason) => call(state === 'killed' ? 'flags.revive' : 'flags.enable', { project, name, ifRevision: revision, reason })}
     >
-      <p>{audience}</p>
+      <p>{audienceOf(flag)}</p>
       {staysOff && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
     </Dialog>
   );
 }
 
 function Audience({ flag }: { flag: FlagInfo }) {
-  const { description, definition, audience, declaredBy } = flag;
+  const { description, definition, declaredBy } = flag;
   const label = description ? 'Edit the description' : 'Add a description';
   return (
     <Card title="Who gets it" tools={definition && <Action label={label} dialog={() => <Describe flag={flag} />} />}>
       <div class="body">
-        <p class="audience">{audience}</p>
+        <p class="audience">{audienceOf(flag)}</p>
         {description && <p class="muted">{cut(description, 2_000)}</p>}
         {declaredBy && <p class="muted">Declared by {declaredBy.join(', ')}</p>}
       </div>
@@ -420,7 +423,8 @@ function EditJson({ flag }: { flag: FlagInfo }) {
   );
 }
 
-function Remove({ flag: { project, name, revision, audience } }: { flag: FlagInfo }) {
+function Remove({ flag }: { flag: FlagInfo }) {
+  const { project, name, revision } = flag;
   return (
     <Dialog
       title={`Delete ${name}?`}
@@ -430,7 +434,7 @@ function Remove({ flag: { project, name, revision, audience } }: { flag: FlagInf
       run={(reason) => call('flags.remove', { project, name, ifRevision: revision, reason })}
     >
       <p>This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, switch it off instead.</p>
-      <p class="muted">Now: {audience}</p>
+      <p class="muted">Now: {audienceOf(flag)}</p>
     </Dialog>
   );
 }
