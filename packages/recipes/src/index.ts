@@ -32,6 +32,7 @@ export { type AttributeTest, type AttributeValue, type FlagCondition, type Rollo
 export type { ShortFlag } from './flags/short-form.ts';
 export type { RunOptions } from './jobs/control.ts';
 export { type OnceBody, type OnceOptions, type OnceResult, once } from './jobs/once.ts';
+export type { ScheduleInterval } from './jobs/pattern.ts';
 export type { JobOrder, RunResult, ScheduledRun } from './jobs/run.ts';
 export type { ScheduleIssue, ScheduleState } from './jobs/runner.ts';
 export { type Schedule, type ScheduleCloseOptions, schedule } from './jobs/schedule.ts';

@@ -11,7 +11,8 @@ import { JobCopy } from './job-copy.ts';
 import { JobStore, type Reading, unchanged } from './job-store.ts';
 import { type JobKeys, keysOf } from './layout.ts';
 import type { LocalJob } from './local-job.ts';
-import { isSamePattern, PatternHistory } from './pattern-history.ts';
+import { isSamePattern } from './pattern.ts';
+import { PatternHistory } from './pattern-history.ts';
 import { Planner } from './planner.ts';
 import { busyMs, Precedence } from './precedence.ts';
 import { isoOf, type JobRun } from './run.ts';
@@ -86,10 +87,10 @@ export class FleetRunner implements Runner {
 
   constructor(job: LocalJob) {
     const { client, name, pattern, timetable, settings } = job;
-    const { timezone, missed, overlap, retries } = settings;
+    const { missed, overlap, retries } = settings;
     const finite = (limit: number | undefined): number | null => (Number.isFinite(limit) ? (limit as number) : null);
     const limits = { maxAttempts: finite(settings.maxAttempts), timeLimitMs: finite(settings.timeLimitMs) };
-    const definition = { pattern, timezone, missed, overlap, retries, ...limits, since: isoOf(client.runtime.wall()) };
+    const definition = { ...pattern, missed, overlap, retries, ...limits, since: isoOf(client.runtime.wall()) };
     const history = new PatternHistory(definition, timetable);
     this.#job = job;
     this.state = job.lifetime.state(initialState, { isRunning: false });

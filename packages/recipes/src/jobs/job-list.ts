@@ -131,7 +131,7 @@ async function parse({ runtime }: Namespace, name: string, kvs: readonly KeyValu
   const { definition } = stored;
   let timetable: Timetable | undefined;
   try {
-    timetable = definition && (await Timetable.load(definition.pattern, definition.timezone, runtime));
+    timetable = definition && (await Timetable.load(definition, runtime));
   } catch {
     problems.push({ code: 'invalid-value', key: keys.definition, message: 'the pattern or the time zone is not valid: delete the key' });
   }

@@ -20,7 +20,8 @@ import {
 import { recipeError } from '../core/errors.ts';
 import type { Problem } from '../core/operations/listing.ts';
 import type { JobKeys } from './layout.ts';
-import { isSamePattern, type PatternHistory } from './pattern-history.ts';
+import { isSamePattern, storedPattern } from './pattern.ts';
+import type { PatternHistory } from './pattern-history.ts';
 import { briefRun, type JobRun, runsMax, storedRun } from './run.ts';
 import { addRun, emptyRecord, type RunRecord, writeRecord } from './run-record.ts';
 import { type JobDefinition, type StoredJob, slotsOf, storedJob } from './stored-job.ts';
@@ -256,10 +257,11 @@ export class JobStore {
     if (this.limitedBy !== undefined || isDeepStrictEqual(definition, job.definition)) return [];
     const name = this.#init.keys.definition;
     const { former } = this.#init.history;
+    const stored = { ...definition, ...storedPattern(definition) };
     return [
       txn()
         .if(unchanged(job, name))
-        .then(put(name, JSON.stringify(former.length === 0 ? definition : { ...definition, former }))),
+        .then(put(name, JSON.stringify(former.length === 0 ? stored : { ...stored, former }))),
     ];
   }
 

@@ -6,6 +6,7 @@ import type { Lifetime } from '../core/lifetime.ts';
 import { type DetachedSpans, detachedSpans } from '../core/spans.ts';
 import type { Lock } from '../lock/lock.ts';
 import { callBody } from './call-body.ts';
+import type { Pattern } from './pattern.ts';
 import { afterAttempt, begunRun, isoOf, type JobRun } from './run.ts';
 import type { ScheduleBody, Settings } from './schedule-options.ts';
 import type { Timetable } from './timetable.ts';
@@ -14,7 +15,7 @@ export interface JobInit {
   readonly client: Namespace;
   readonly lifetime: Lifetime;
   readonly name: string;
-  readonly pattern: string;
+  readonly pattern: Pattern;
   readonly timetable: Timetable;
   readonly settings: Settings;
   readonly body: ScheduleBody;
@@ -24,7 +25,7 @@ export interface JobInit {
 export class LocalJob {
   readonly client: Namespace;
   readonly name: string;
-  readonly pattern: string;
+  readonly pattern: Pattern;
   readonly timetable: Timetable;
   readonly settings: Settings;
   /** No attempt starts once it is closing. */

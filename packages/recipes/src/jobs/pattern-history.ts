@@ -1,8 +1,7 @@
+import { isSamePattern, type Pattern, storedPattern } from './pattern.ts';
 import { lastOf } from './run-record.ts';
-import type { FormerPattern, JobDefinition, StoredJob } from './stored-job.ts';
+import type { FormerPattern, StoredJob } from './stored-job.ts';
 import type { Timetable } from './timetable.ts';
-
-type Pattern = Pick<JobDefinition, 'pattern' | 'timezone'>;
 
 interface Period extends Pick<FormerPattern, 'from' | 'to'> {
   /** Undefined for an invalid pattern, which has no times. */
@@ -11,10 +10,6 @@ interface Period extends Pick<FormerPattern, 'from' | 'to'> {
 
 /** Limits the size of the definition, if a job that does not run gets another pattern at each start. */
 const formerMax = 20;
-
-export function isSamePattern(one: Pattern, other: Pattern): boolean {
-  return one.pattern === other.pattern && one.timezone === other.timezone;
-}
 
 /** Scheduled times of a job since its last run, each by the pattern that applied then. */
 export class PatternHistory {
@@ -27,9 +22,9 @@ export class PatternHistory {
     this.#timetable = timetable;
   }
 
-  /** Patterns before that of this process, oldest first. */
+  /** Patterns before that of this process, oldest first, in the form in which they are stored. */
   get former(): FormerPattern[] {
-    return this.#former.map(({ pattern, timezone, from, to }) => ({ pattern, timezone, from, to }));
+    return this.#former.map((one) => ({ ...storedPattern(one), from: one.from, to: one.to }));
   }
 
   /** Takes the former patterns from the keys. If the stored pattern is another one, it ends at the start of this process. */
@@ -42,7 +37,7 @@ export class PatternHistory {
     const periods = [...former, ...replaced]
       .map((one) => ({ ...one, to: Math.min(one.to, startedAt) }))
       .filter(({ to }) => to > last)
-      .map((one) => ({ ...one, timetable: this.#timetable.withPattern(one.pattern, one.timezone) }));
+      .map((one) => ({ ...one, timetable: this.#timetable.withPattern(one) }));
     // The newest period stays even without a missed time, because the own pattern begins at its end.
     this.#former = periods.filter((one) => one === periods.at(-1) || firstIn(one, last) !== undefined).slice(-formerMax);
   }

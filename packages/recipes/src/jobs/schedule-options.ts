@@ -4,7 +4,7 @@ import { type RetryRule, retryRuleOf, retryRules } from '../core/retry-rule.ts';
 import type { Lock, LockOptions } from '../lock/lock.ts';
 
 export interface ScheduleOptions extends Pick<LockOptions, 'ttlSeconds'> {
-  /** Time zone of the pattern, such as `Europe/Berlin`. Default: UTC, regardless of the machine's time zone. */
+  /** Time zone of the pattern, such as `Europe/Berlin`. Default: UTC, regardless of the machine's time zone. An interval accepts no other. */
   readonly timezone?: string | undefined;
   /**
    * Handling of scheduled times that could not run when they were due, because no process was running, the store was away, a run

@@ -10,10 +10,11 @@ import { commandOf, type RunOptions } from './control.ts';
 import { FixedRunner } from './fixed-runner.ts';
 import { FleetRunner } from './fleet-runner.ts';
 import { LocalJob } from './local-job.ts';
+import { type ScheduleInterval, toPattern } from './pattern.ts';
 import { runsMax, type ScheduledRun, toScheduledRun } from './run.ts';
 import type { Command, Runner, ScheduleState } from './runner.ts';
 import { type ScheduleBody, type ScheduleOptions, settingsOf } from './schedule-options.ts';
-import { differenceFromCron, Timetable, toPattern } from './timetable.ts';
+import { differenceFromCron, Timetable } from './timetable.ts';
 
 export interface ScheduleCloseOptions {
   /** Aborts `held.signal` of the running body with `cancelled`. Another process then repeats the run. Default: false. */
@@ -23,14 +24,14 @@ export interface ScheduleCloseOptions {
 const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: anything });
 
 /**
- * Runs `body` at the times of a cron pattern, once in the whole fleet. Every process calls `schedule`, and one of them runs the
- * body. If that process stops in the middle, the next one runs the body again with a higher token, up to `maxAttempts`. If the body
- * throws, the error is recorded, and the body runs again only with `retries`. Runs do not overlap.
+ * Runs `body` at the times of a cron pattern or an interval, once in the whole fleet. Every process calls `schedule`, and one of them
+ * runs the body. If that process stops in the middle, the next one runs the body again with a higher token, up to `maxAttempts`. If the
+ * body throws, the error is recorded, and the body runs again only with `retries`. Runs do not overlap.
  *
  * @param pattern - minute, hour, day of month, month, day of week; with six fields, the first one is seconds, and a seventh is the
- * year. Or one time, as a `Date` or as text such as `2030-01-31T03:00:00`
- * @throws ConclaveError `invalid-argument` for an invalid pattern or time zone, `permission-denied`, and other errors that a retry
- * cannot fix. Starts also if the store is down or full
+ * year. Or one time, as a `Date` or as text such as `2030-01-31T03:00:00`. Or a {@link ScheduleInterval}
+ * @throws ConclaveError `invalid-argument` for an invalid pattern, interval or time zone, `permission-denied`, and other errors that a
+ * retry cannot fix. Starts also if the store is down or full
  * @example
  * ```ts
  * const options = { timezone: 'Europe/Berlin', missed: 'last', retries: 3, timeLimitMs: 600_000 } as const;
@@ -43,21 +44,21 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: any
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string | Date,
+  pattern: string | Date | ScheduleInterval,
   options: ScheduleOptions | undefined,
   body: ScheduleBody,
 ): Promise<Schedule>;
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string | Date,
+  pattern: string | Date | ScheduleInterval,
   body: ScheduleBody,
   options?: ScheduleOptions,
 ): Promise<Schedule>;
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string | Date,
+  pattern: string | Date | ScheduleInterval,
   ...rest: readonly (ScheduleOptions | ScheduleBody | undefined)[]
 ): Promise<Schedule> {
   const [body, options] = typeof rest[0] === 'function' ? rest : [rest[1], rest[0]];
@@ -71,16 +72,16 @@ async function open(
     pattern: givenPattern,
     body,
     options,
-  }: { name: string; pattern: string | Date; body: unknown; options: ScheduleOptions },
+  }: { name: string; pattern: string | Date | ScheduleInterval; body: unknown; options: ScheduleOptions },
 ): Promise<Schedule> {
   if (typeof body !== 'function') throw invalidArgument('schedule needs a function to run, after the pattern');
   const settings = settingsOf(options);
   if (given !== undefined || settings.fixed === undefined) assertClient(given);
   const name = toName(givenName, 'a schedule');
-  const pattern = toPattern(givenPattern);
+  const pattern = toPattern(givenPattern, settings.timezone);
   const client = given ?? (await offlineClient());
-  const timetable = await Timetable.load(pattern, settings.timezone, client.runtime);
-  const difference = differenceFromCron(pattern);
+  const timetable = await Timetable.load(pattern, client.runtime);
+  const difference = differenceFromCron(pattern.pattern);
   if (difference !== undefined)
     client.runtime.log.warn({ code: 'CONCLAVE_JOB_AMBIGUOUS', job: name }, `the schedule ${name}: ${difference}`);
   const lifetime = new Lifetime(`the job "${name}"`, () => runner.stopped());

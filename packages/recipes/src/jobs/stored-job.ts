@@ -3,14 +3,19 @@ import { timeIn } from '../core/identity.ts';
 import { parseJson } from '../core/json-text.ts';
 import { type Problem, parseRecord } from '../core/operations/listing.ts';
 import type { JobKeys } from './layout.ts';
+import { type Pattern, readPattern } from './pattern.ts';
 import { type JobOrder, type JobRequest, type JobRun, orderIn, readRun, requiredTime, runsMax } from './run.ts';
 import { lastOf, type RunRecord, readRecord } from './run-record.ts';
 import type { Timetable } from './timetable.ts';
 
 /** Pattern and options of a schedule, as its processes have stored them. */
 export interface JobDefinition {
+  /** Cron pattern or date. For an interval, a description such as `every 90 minutes`. */
   readonly pattern: string;
+  /** `UTC` for an interval. */
   readonly timezone: string;
+  /** Set only for an interval. */
+  readonly intervalMs?: number;
   readonly missed: 'skip' | 'last' | 'all';
   readonly overlap: 'wait' | 'skip';
   readonly retries: number;
@@ -23,7 +28,7 @@ export interface JobDefinition {
 }
 
 /** Pattern that a job had after `from` and up to `to`, in milliseconds since 1970. */
-export interface FormerPattern extends Pick<JobDefinition, 'pattern' | 'timezone'> {
+export interface FormerPattern extends Pattern {
   readonly from: number;
   readonly to: number;
 }
@@ -66,7 +71,6 @@ export interface StoredJob {
 
 /** Time for which a scheduled time or a request may wait before the job is overdue. */
 export const overdueMs = 30_000;
-const patternCharactersMax = 2_000;
 
 /** Parses the keys of a schedule. Adds the invalid ones to `problems`. */
 export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Problem[]): StoredJob {
@@ -177,13 +181,6 @@ function scheduledRuns(record: RunRecord | undefined, keyed: readonly KeyedRun[]
 
 function countsAfter({ attempt, failures, handovers, earlierAttempts }: JobRun): Partial<JobRun> {
   return { attempt: attempt + 1, failures, handovers, earlierAttempts };
-}
-
-function readPattern(json: unknown): Pick<JobDefinition, 'pattern' | 'timezone'> {
-  const { pattern, timezone } = Object(json) as Record<string, unknown>;
-  if (typeof pattern !== 'string' || typeof timezone !== 'string' || pattern.length + timezone.length > patternCharactersMax)
-    throw new TypeError(`the definition of a schedule needs a pattern and a timezone, of up to ${patternCharactersMax} characters`);
-  return { pattern, timezone };
 }
 
 function readFormer(json: unknown): FormerPattern[] {

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest';
 import { differenceFromCron, Timetable } from './timetable.ts';
 
 async function countDays(pattern: string): Promise<number> {
-  const timetable = await Timetable.load(pattern, 'UTC', new VirtualRuntime());
+  const timetable = await Timetable.load({ pattern, timezone: 'UTC' }, new VirtualRuntime());
   let count = 0;
   for (let at = timetable.after(Date.UTC(2031, 0, 1))!; at < Date.UTC(2031, 1, 1); at = timetable.after(at)!) count++;
   return count;

@@ -1,41 +1,38 @@
-import { types } from 'node:util';
 import { describeError, type Namespace } from '@conclave/sdk';
 import type { Cron } from 'croner';
 import { invalidArgument } from '../core/errors.ts';
-import { assertValue, rule } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
+import type { Pattern } from './pattern.ts';
 
 const answersMax = 16;
 
-const aPattern = rule('a cron pattern such as "0 3 * * *", or a valid Date', (value) => typeof value === 'string');
-
-/** Returns the text of a pattern, as it is stored. @throws ConclaveError `invalid-argument` */
-export function toPattern(given: string | Date): string {
-  const pattern = types.isDate(given) ? (given.toJSON() ?? given) : given;
-  assertValue('the pattern of a schedule', pattern, aPattern);
-  return pattern;
-}
-
-/** Times of a cron pattern or a date, in milliseconds since 1970. */
+/** Times of a cron pattern, a date or an interval, in milliseconds since 1970. */
 export class Timetable {
   readonly #library: typeof Cron;
-  readonly #cron: Cron;
+  readonly #next: (time: number) => number | undefined;
   /** Latest answers of `after`, each valid from `from` until `next`. The library is slow because of the time zone. */
   #answers: readonly { readonly from: number; readonly next: number | undefined }[] = [];
 
-  private constructor(library: typeof Cron, pattern: string, timezone: string) {
+  private constructor(library: typeof Cron, { pattern, timezone, intervalMs }: Pattern) {
     this.#library = library;
+    if (intervalMs !== undefined) {
+      this.#next = (time) => (Math.floor(time / intervalMs) + 1) * intervalMs;
+      return;
+    }
     // `sloppyRanges` allows `0/5`, as most cron implementations do.
-    this.#cron = new library(pattern, { timezone, paused: true, sloppyRanges: true });
+    const cron = new library(pattern, { timezone, paused: true, sloppyRanges: true });
+    this.#next = (time) => cron.nextRun(new Date(time))?.getTime();
   }
 
   /** @throws ConclaveError `invalid-argument` for an invalid pattern or time zone, and for a pattern without any time */
-  static async load(pattern: string, timezone: string, runtime: Namespace['runtime']): Promise<Timetable> {
+  static async load(given: Pattern, runtime: Namespace['runtime']): Promise<Timetable> {
+    const { pattern, timezone } = given;
+    // An interval needs the library too, for the patterns that the job had before.
     const { Cron: library } = await holdingTime(runtime, import('croner'));
     let timetable: Timetable;
     let first: number | undefined;
     try {
-      timetable = new Timetable(library, pattern, timezone);
+      timetable = new Timetable(library, given);
       first = timetable.after(0);
     } catch (cause) {
       throw invalidArgument(`"${pattern}" is not a valid schedule in the time zone ${timezone}: ${describeError(cause)}`);
@@ -48,9 +45,9 @@ export class Timetable {
   }
 
   /** Returns the timetable of a stored pattern; undefined if the pattern or the time zone is invalid. */
-  withPattern(pattern: string, timezone: string): Timetable | undefined {
+  withPattern(pattern: Pattern): Timetable | undefined {
     try {
-      const timetable = new Timetable(this.#library, pattern, timezone);
+      const timetable = new Timetable(this.#library, pattern);
       return timetable.after(0) === undefined ? undefined : timetable;
     } catch {
       // A damaged definition must not keep the process that replaces it from starting.
@@ -61,7 +58,7 @@ export class Timetable {
   /** Returns the first time after `time`; undefined if there is none. */
   after(time: number): number | undefined {
     const known = this.#answers.find(({ from, next }) => from <= time && time < (next ?? Number.POSITIVE_INFINITY));
-    const answer = known ?? { from: time, next: this.#cron.nextRun(new Date(time))?.getTime() };
+    const answer = known ?? { from: time, next: this.#next(time) };
     this.#answers = [answer, ...this.#answers.filter((other) => other !== answer)].slice(0, answersMax);
     return answer.next;
   }

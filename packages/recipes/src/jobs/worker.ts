@@ -3,7 +3,7 @@ import { later } from '../core/time.ts';
 import type { Lock } from '../lock/lock.ts';
 import type { JobStore, Reading, RunWrite } from './job-store.ts';
 import type { LocalJob } from './local-job.ts';
-import { isSamePattern } from './pattern-history.ts';
+import { isSamePattern } from './pattern.ts';
 import type { Plan, Planner } from './planner.ts';
 import { givenUp, hasAttemptsLeft, type JobRun } from './run.ts';
 import { retryWhileHeld } from './under-lock.ts';
