@@ -16,6 +16,7 @@ import {
   type Registration,
   type Schedule,
   type ScheduleBody,
+  type ScheduleInterval,
   type ScheduleOptions,
   schedule,
 } from '@conclave/recipes';
@@ -163,8 +164,11 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
     return await kit.rateLimit(client, name, client === undefined ? { ...options, fixed: options?.fixed || true } : options);
   }
 
-  /** Runs `body` at the times of a cron pattern, once in the fleet, as `schedule` of the recipes does. Begins when the application is ready. */
-  async schedule(name: string, pattern: string, body: ScheduleBody, options: ScheduleOptions = {}): Promise<void> {
+  /**
+   * Runs `body` at the times of a cron pattern or an interval, once in the fleet, as `schedule` of the recipes does. Begins when the
+   * application is ready.
+   */
+  async schedule(name: string, pattern: string | ScheduleInterval, body: ScheduleBody, options: ScheduleOptions = {}): Promise<void> {
     const { client } = this.#parts;
     // Without a store, the job is only checked.
     const open = (): Promise<Schedule> => schedule(client, name, pattern, body, client === undefined ? { ...options, fixed: [] } : options);

@@ -121,6 +121,18 @@ onEveryTarget('conclave', (target) => {
     expect(JSON.parse(await output('jobs once --json')).runs).toEqual([]);
   });
 
+  test('shows the interval of a job, without a time zone', async () => {
+    const job = await schedule(await processOn(target), 'sync', { intervalMs: 90 * 60_000 }, () => {});
+    await expect.poll(() => output('jobs'), patiently).toMatch(/^sync +every 90 minutes /m);
+    expect(await output('jobs sync')).toMatch(/^Schedule +every 90 minutes$/m);
+    expect(JSON.parse(await output('jobs sync --json')).job.definition).toMatchObject({
+      pattern: 'every 90 minutes',
+      intervalMs: 5_400_000,
+    });
+    await job.close();
+    await output('jobs remove sync --yes');
+  });
+
   test('says why an instance gets no traffic, and asks before it drains the last one', async () => {
     const client = await processOn(target);
     for (const id of ['cart-1', 'cart-2']) await register(client, 'cart', { id, address: '127.0.0.1:8001' });

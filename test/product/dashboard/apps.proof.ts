@@ -68,6 +68,15 @@ test('leads by keyboard from the list to an application and its lock, with text 
   expect(tab.faults).toEqual([]);
 });
 
+test('shows the interval of a job and its next time, without a time zone', async () => {
+  await using _job = await schedule(admin, 'sync', { intervalMs: 90 * 60_000 }, () => undefined);
+  await using served = await serveDashboard(admin);
+  await using tab = await openTab(browser, `${served.link}#/jobs`);
+  const row = tab.page.getByRole('row').filter({ has: tab.page.getByRole('cell', { name: 'every 90 minutes', exact: true }) });
+  await row.locator('time').first().waitFor();
+  expect(tab.faults).toEqual([]);
+});
+
 test('follows a fault as it begins, offers no undo when read-only, and says that a name is unknown', async () => {
   await using served = await serveDashboard(admin, { readOnly: true });
   await using tab = await openTab(browser, `${served.link}#/apps?name=cart`);

@@ -116,6 +116,21 @@ describe('NestJS', () => {
     await expect((await create([Wrong], { fixed: {} })).init()).rejects.toThrow('at three');
   });
 
+  test('@Scheduled takes an interval, and refuses options in its place', async () => {
+    const times: Date[] = [];
+    class Sync {
+      @Scheduled('sync', { intervalMs: 90 * 60_000 })
+      sync(_: unknown, dueAt: Date): void {
+        times.push(dueAt);
+      }
+    }
+    await (await create([Sync])).init();
+    await operations(client).jobs.run('sync');
+    await eventually('the job runs', () => times.length > 0);
+    expect((await operations(client).jobs.get('sync')).job.definition?.intervalMs).toBe(90 * 60_000);
+    expect(() => Scheduled('0 3 * * *', { retries: 1 } as never)).toThrow('needs a name and a pattern');
+  });
+
   test('app.close() lets an inherited job finish before any hook, and the hooks can use the client', async () => {
     const order: string[] = [];
     const gate = await lock(client, 'gate');
@@ -285,6 +300,17 @@ describe('Fastify', () => {
     await app.register(conclavePlugin, { ...base, ...options });
     return app;
   }
+
+  test('schedules a job with an interval', async () => {
+    const app = await create();
+    await app.conclave.schedule('sync', { intervalMs: 90 * 60_000 }, () => undefined);
+    await app.listen({ host: '127.0.0.1', port: 0 });
+    const definition = await eventually(
+      'the job is stored',
+      async () => (await operations(client).jobs.list()).jobs[0]?.definition ?? undefined,
+    );
+    expect(definition.intervalMs).toBe(90 * 60_000);
+  });
 
   test('a request keeps its snapshot of the flags', async () => {
     const app = await create({ flags: 'shop' });

@@ -229,16 +229,18 @@ function overview({ jobs: all, absent = [] }: JobList): View {
   return table(['JOB', 'SCHEDULE', 'STATE', 'LAST RUN', 'RESULT', 'NEXT'], rows, 'No job is scheduled.');
 }
 
+function scheduleOf({ definition }: JobInfo): string {
+  if (definition === null) return 'unknown: its processes ignore pauses and requests';
+  return definition.intervalMs === undefined ? `${definition.pattern} (${definition.timezone})` : definition.pattern;
+}
+
 function jobDetails(job: JobInfo, absence: Absence | undefined): View {
-  const { name, definition, pause, requests, overdueSince, nextAt, runs } = job;
+  const { name, pause, requests, overdueSince, nextAt, runs } = job;
   const order = ({ at, by, reason }: JobOrder): Text => [age(at), by === null ? '' : ` by ${by}`, reason === null ? '' : `: ${reason}`];
   return [
     details([
       ['Job', name],
-      [
-        'Schedule',
-        definition === null ? 'unknown: its processes ignore pauses and requests' : `${definition.pattern} (${definition.timezone})`,
-      ],
+      ['Schedule', scheduleOf(job)],
       ['State', stateOf(job, absence)],
       absence !== undefined && ['Processes', absenceText(absence)],
       overdueSince !== null && ['Overdue since', moment(overdueSince)],

@@ -258,6 +258,7 @@ function State({ job: { isOverdue, isFailing, pause, requests, absence } }: { jo
 
 function Pattern({ job: { definition } }: { job: JobInfo }) {
   if (definition === null) return <Muted>unknown</Muted>;
+  if (definition.intervalMs !== undefined) return <>{definition.pattern}</>;
   return (
     <>
       <code class="pattern">{definition.pattern}</code> <Muted>{definition.timezone}</Muted>

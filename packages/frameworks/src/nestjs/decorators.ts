@@ -1,5 +1,5 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
-import type { Leadership, LeadOptions, Lock, LockName, LockOptions, ScheduleOptions } from '@conclave/recipes';
+import type { Leadership, LeadOptions, Lock, LockName, LockOptions, ScheduleInterval, ScheduleOptions } from '@conclave/recipes';
 import { sharedByCopies } from '@conclave/sdk';
 import { Inject } from '@nestjs/common';
 import { Conclave } from '../conclave.ts';
@@ -83,7 +83,7 @@ export function currentLock(): Lock {
 }
 
 /**
- * Runs a method at the times of a cron pattern, once in the fleet. It gets the arguments of the body of `schedule`.
+ * Runs a method at the times of a cron pattern or an interval, once in the fleet. It gets the arguments of the body of `schedule`.
  *
  * @example
  * ```ts
@@ -97,9 +97,11 @@ export function currentLock(): Lock {
  * }
  * ```
  */
-export function Scheduled(name: string, pattern: string, options?: ScheduleOptions): MethodDecorator {
-  if (typeof pattern !== 'string')
-    throw invalidArgument("@Scheduled needs a name and a pattern, such as @Scheduled('report', '0 3 * * *')");
+export function Scheduled(name: string, pattern: string | ScheduleInterval, options?: ScheduleOptions): MethodDecorator {
+  if (typeof pattern !== 'string' && !('intervalMs' in Object(pattern)))
+    throw invalidArgument(
+      "@Scheduled needs a name and a pattern, such as @Scheduled('report', '0 3 * * *') or @Scheduled('sync', { intervalMs: 60_000 })",
+    );
   return duty('Scheduled', `the job "${name}"`, (conclave, method) => conclave.schedule(name, pattern, method, options));
 }
 
