@@ -72,6 +72,8 @@ export interface ClientContext {
   readonly prefix?: Uint8Array;
   /** Option `metrics` of the client. Errors of its methods become warnings. */
   readonly metrics: Metrics | undefined;
+  /** Default timeout of a call, in milliseconds. Missing up to version 0.5.0. */
+  readonly deadlineMs?: number;
   /** Starts a span. Undefined unless the client has the middleware `spans`. */
   readonly startSpan: StartSpan | undefined;
   /**
@@ -159,6 +161,7 @@ export function contextOf(
     },
     watchLock: () => engine.balancer.recovery.watchLock(),
     prefix: namespace.bytes,
+    deadlineMs: engine.deadlineMs,
     metrics: engine.meter?.metrics,
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
     addWork: (name, stop, cancel, hasTimeout) => work.enter(stop, name, cancel, hasTimeout),

@@ -1,5 +1,5 @@
 import { lock, tryLock } from '@conclave/recipes';
-import { type Client, json, type Middleware, put, putIfAbsent } from '@conclave/sdk';
+import { type Client, json, type Middleware, pause, put, putIfAbsent } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings, eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
@@ -117,6 +117,56 @@ describe('in virtual time', () => {
     const writer = await clientWith(async () => other.put('key', '', { lease: (await other.lease.list())[0] }));
     expect(await store.run(putIfAbsent(writer, 'key', '', { ttlSeconds: 60 }))).toBe(true);
     expect(await exists('key')).toBe(true);
+  });
+
+  test('the lease of a lost race is revoked although the caller gives up and closes its client', async () => {
+    const controller = new AbortController();
+    const middleware: Middleware = async (call, next) => {
+      if (call.method === 'Txn') {
+        await other.put('key', '');
+        call.onEnd(() => controller.abort());
+      }
+      next();
+    };
+    const hasty = await store.client({ middleware: [middleware] });
+    expect(await store.run(putIfAbsent(hasty, 'key', '', { ttlSeconds: 3_600, signal: controller.signal }))).toBe(false);
+    await hasty.close();
+    expect(await store.run(other.lease.list())).toEqual([]);
+  });
+
+  test('a grant that is slower than the TTL still writes the key', async () => {
+    for (const member of [1, 2, 3]) store.pause(member);
+    store.runtime.timer(1_900, () => {
+      for (const member of [1, 2, 3]) store.resume(member);
+    });
+    await store.run(() => client.put('key', '', { ttlSeconds: 2, deadlineMs: 60_000 }));
+    expect(await exists('key')).toBe(true);
+  });
+
+  test('a write that arrives after its TTL rejects with an error that can be retried', async () => {
+    const slow = await clientWith(() => pause(store, 4_000));
+    const error = await store.run(putIfAbsent(slow, 'key', '', { ttlSeconds: 2 })).catch((thrown: unknown) => thrown);
+    expect(error).toMatchObject({
+      code: 'deadline-exceeded',
+      outcome: 'not-applied',
+      message: expect.stringContaining('raise ttlSeconds'),
+    });
+  });
+
+  test('the requests of a write share the deadline of the client', async () => {
+    const slow = await store.client({ deadlineMs: 1_000, middleware: [(_, next) => void store.runtime.timer(400, next)] });
+    await expect(store.run(putIfAbsent(slow, 'key', '', { ttlSeconds: 60 }))).rejects.toMatchObject({ code: 'deadline-exceeded' });
+  });
+
+  test('the caller may reuse its bytes as soon as the call has returned', async () => {
+    const bytes = Buffer.from('a');
+    await store.run(() => {
+      const writes = [client.put('put', bytes, { ttlSeconds: 60 }), putIfAbsent(client, bytes, bytes, { ttlSeconds: 60 })];
+      bytes.fill('b');
+      return Promise.all(writes);
+    });
+    expect((await store.run(other.get('put')))?.value).toBe('a');
+    expect((await store.run(other.get('a')))?.value).toBe('a');
   });
 
   test('the lease of a lost race is revoked after an outage', async () => {

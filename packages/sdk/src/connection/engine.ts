@@ -66,7 +66,8 @@ export class Engine implements CallHost {
   keepsWatchIds: boolean | undefined;
   readonly #options: EngineOptions;
   readonly #members = new Map<string, Engine>();
-  readonly #deadlineMs: number;
+  /** Default timeout of a call. */
+  readonly deadlineMs: number;
   readonly #parts = new Set<Closable>();
   #isClosed = false;
   #isRefused = false;
@@ -79,7 +80,7 @@ export class Engine implements CallHost {
     this.middleware = options.middleware?.length === 0 ? undefined : options.middleware;
     this.meter = options.meter;
     this.#options = options;
-    this.#deadlineMs = options.deadlineMs;
+    this.deadlineMs = options.deadlineMs;
     this.isOrdered = options.ordered;
     this.authenticator = options.credentials && this.#authenticate(options.credentials);
     this.balancer = new Balancer(options.choice, options.transport, options.runtime, options.keepalive, {
@@ -132,7 +133,7 @@ export class Engine implements CallHost {
     callMember(this, endpoint, { path, request, metadata: (this.authenticator?.token ?? anonymous).call, timeoutMs: memberCallMs }, done);
   }
 
-  deadlineOf(deadlineMs: number | undefined = this.#deadlineMs): number {
+  deadlineOf(deadlineMs: number | undefined = this.deadlineMs): number {
     // A string, as from an environment variable, would be appended to the time.
     if (typeof deadlineMs !== 'number') throw invalidArgument(`deadlineMs must be a number, not a ${typeof deadlineMs}`);
     if (deadlineMs > timerMaxMs) return Number.POSITIVE_INFINITY;

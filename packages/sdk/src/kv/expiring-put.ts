@@ -1,14 +1,15 @@
 // Writes of keys that expire. Each gets a lease of its own, which nothing renews.
 import { KnownOptions } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
-import { invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
+import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { Lease } from '../lease/lease.ts';
 import type { Namespace } from '../namespace.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 import { key as keyOf } from './comparison.ts';
-import { type ExpiryOptions, get, hasTtl, type PutOptions, put, type WriteOptions } from './operation.ts';
+import { type ExpiryOptions, get, type HeldLease, hasTtl, type PutOptions, put, type WriteOptions } from './operation.ts';
 import type { PutResult } from './result.ts';
-import { assertTtl, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
+import { assertTtl, isBytes, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
 
 /** Options of {@link putIfAbsent}. */
 export interface PutIfAbsentOptions extends ExpiryOptions, Pick<PutOptions, 'lease'>, RequestOptions {}
@@ -27,7 +28,7 @@ const putIfAbsentOptions = new KnownOptions<PutIfAbsentOptions>('putIfAbsent', {
  * If the response is lost, the call rejects with the outcome `unknown`. A second call could then return false because of the first,
  * so store an id of the writer as the value if you need to tell them apart.
  *
- * @throws ConclaveError `invalid-argument`, `lease-lost`, `permission-denied`, `unavailable`, `deadline-exceeded`, …
+ * @throws ConclaveError `invalid-argument`, `permission-denied`, `unavailable`, `deadline-exceeded`, …
  * @example
  * ```ts
  * const isFirst = await putIfAbsent(client, 'cooldowns/ada', '', { ttlSeconds: 60 });
@@ -39,8 +40,8 @@ export async function putIfAbsent(client: Namespace, key: Key, value: Value, opt
   const given = options ?? {};
   const objection = putIfAbsentOptions.objection(given);
   if (objection !== undefined) throw invalidArgument(objection);
-  const keyBytes = toBytes(key, 'a key');
-  const valueBytes = toValueBytes(value, key);
+  const keyBytes = toBytes(copyOf(key), 'a key');
+  const valueBytes = toValueBytes(copyOf(value), key);
   const rest = restOf(client, given);
   const putUnder = (lease: PutOptions['lease']) =>
     client
@@ -66,8 +67,10 @@ export async function putExpiring(
 ): Promise<PutResult> {
   assertExpiry(options);
   const { ttlSeconds, ...others } = options;
+  const ownKey = copyOf(key);
+  const ownValue = copyOf(value);
   const rest = restOf(client, options);
-  return await underNewLease(client, ttlSeconds, rest, (lease) => client.put(key, value, { ...others, ...rest(), lease }));
+  return await underNewLease(client, ttlSeconds, rest, (lease) => client.put(ownKey, ownValue, { ...others, ...rest(), lease }));
 }
 
 function assertExpiry({ ttlSeconds, lease, ignoreLease }: PutOptions & { readonly ttlSeconds: number }): void {
@@ -77,12 +80,17 @@ function assertExpiry({ ttlSeconds, lease, ignoreLease }: PutOptions & { readonl
     throw invalidArgument(`ttlSeconds gives the key a new lease, so it cannot be combined with ${other}: remove one of them`);
 }
 
-/** Returns a function that gives the options for the next request, so that all requests share the caller's deadline. */
-function restOf({ runtime }: Namespace, { deadlineMs, signal }: RequestOptions): () => RequestOptions {
+/** Returns a function that gives the options for the next request, so that all requests share one deadline. */
+function restOf({ runtime, context }: Namespace, { deadlineMs = context?.deadlineMs, signal }: RequestOptions): () => RequestOptions {
   const startedAt = runtime.monotonic();
   // Leaves the check of a bad value to the request.
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0)) return () => ({ deadlineMs, signal });
   return () => ({ deadlineMs: Math.max(0, deadlineMs - (runtime.monotonic() - startedAt)), signal });
+}
+
+/** Copies bytes, because they are sent after the call has returned, when the caller may reuse them. */
+function copyOf<Given>(given: Given): Given | Uint8Array {
+  return isBytes(given) ? Buffer.from(given) : given;
 }
 
 /** Grants a lease for one write. Revokes it only if that write certainly had no effect: it returns false, or fails with that outcome. */
@@ -90,25 +98,46 @@ async function underNewLease<Result>(
   client: Namespace,
   ttlSeconds: number,
   rest: () => RequestOptions,
-  write: (lease: Lease) => Promise<Result>,
+  write: (lease: HeldLease) => Promise<Result>,
 ): Promise<Result> {
   const lease = await client.lease.grant({ ttlSeconds, keepAlive: false, ...rest() }).catch((error: unknown) => {
     // The outcome is that of the key, which was not sent.
     throw isConclaveError(error) && error.outcome !== 'not-applied' ? withOutcome(error, 'not-applied') : error;
   });
-  const revoke = (): Promise<void> => lease.revoke(rest()).catch(() => client.lease.revokeLater(lease));
   try {
-    const result = await write(lease);
-    if (result === false) await revoke();
+    // Only the server decides whether the lease still exists. The client's cautious clock also counts the wait for the grant.
+    const result = await write({ id: lease.id, assertHeld() {} });
+    if (result === false) await revokeUnused(client, lease, rest());
     return result;
   } catch (error) {
     if (!isConclaveError(error) || error.outcome !== 'not-applied') throw error;
-    // The caller does not wait a second time for a store that is unavailable.
+    if (error.code === 'lease-not-found') throw expiredEarly(lease, error);
+    // A request to a store that is unavailable would keep the process alive.
     if (isRetryable(error)) client.lease.revokeLater(lease);
-    else await revoke();
+    else await revokeUnused(client, lease, rest());
     throw error;
   } finally {
     // Frees the timer and the object, which would otherwise stay for the whole TTL.
     lease.end('handed-over', 'it belongs to its key');
   }
+}
+
+/** Waits for the revocation as long as the options allow. It continues after that, and a closing client waits for it. */
+function revokeUnused(client: Namespace, lease: Lease, options: RequestOptions): Promise<void> {
+  const letClose = client.lease.beforeClose(() => undefined);
+  const revoked = lease
+    .revoke()
+    .catch(() => client.lease.revokeLater(lease))
+    .finally(letClose);
+  return waitUntil<void>(
+    client,
+    options,
+    (resolve) => void revoked.then(resolve),
+    () => undefined,
+  );
+}
+
+function expiredEarly({ ttlSeconds }: Lease, cause: ConclaveError): ConclaveError {
+  const message = `the key was not written, because its ${ttlSeconds} s had passed before the store got to it: try again, or raise ttlSeconds`;
+  return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause });
 }
