@@ -272,6 +272,7 @@ export const watch: Command<Partial<Input> & { from?: string }> = {
 
 /** @param old - the key as it was read before the write */
 function whyRefused(old: KeyValue | undefined, ifRevision: string | undefined): string {
+  if (ifRevision === '0') return 'exists already';
   const revision = `${old?.modRevision ?? 0}`;
   return revision === ifRevision ? 'was changed in the meantime' : `has the revision ${revision}, not ${ifRevision}`;
 }

@@ -34,6 +34,10 @@ await shop.set('dark-mode', rollout());
 await shop.set(anyName, 'a flag of another program');
 // @ts-expect-error: the flag is a number
 await shop.set('page-size', '30');
+await shop.set('page-size', undefined);
+declare const maybeSize: number | undefined;
+// @ts-expect-error: a missing value would remove the flag
+await shop.set('page-size', maybeSize);
 // @ts-expect-error: the flag is a list
 await shop.set('sizes', 's');
 
