@@ -263,12 +263,15 @@ function Loading() {
 function Problems({ problems }: Pick<Listing, 'problems'>) {
   if (problems.length === 0) return null;
   const isDenied = problems.some(({ code }) => code === 'permission-denied');
+  const failure = problems.some(({ code }) => code === 'timed-out')
+    ? 'A read timed out, so this may be incomplete'
+    : 'Some keys could not be read';
   // A narrow role is no fault.
   const isFault = problems.some(({ code }) => code !== 'permission-denied');
   return (
     <Notice tone={isFault ? 'warning' : 'info'}>
       <details open={isFault && problems.length < 3}>
-        <summary>{isDenied ? 'A permission is missing, so this may be incomplete' : 'Some keys could not be read'}</summary>
+        <summary>{isDenied ? 'A permission is missing, so this may be incomplete' : failure}</summary>
         <ul>
           {problems.map(({ code, key, message }) => (
             <li key={key + message}>

@@ -21,9 +21,9 @@ export class LastFindings {
   note(diagnosis: Diagnosis, knownAt: number): void {
     const { checks, isPending } = diagnosis;
     const findings = remarksOf(diagnosis);
-    for (const { area, state, readable } of checks) {
+    for (const { area, state, readable, isTimedOut = false } of checks) {
       // An area that may no longer be read counts as examined, so that its findings are not shown again.
-      const isOpen = readable === undefined && (state === 'skipped' || (state === 'failed' && isPending));
+      const isOpen = readable === undefined && (state === 'skipped' || isTimedOut || (state === 'failed' && isPending));
       if (isOpen || knownAt < (this.#areas.get(area)?.knownAt ?? 0)) continue;
       this.#areas.set(area, { findings: findings.filter((finding) => finding.area === area), knownAt });
     }

@@ -19,7 +19,7 @@ export const status: Command = {
   details: [
     'It asks every member, and answers without a leader too. A member has 1.5s to answer, unless --timeout is given.',
     'For conclave serve it also shows the latest backup, and what each machine is doing. With --secret-file it does so even if no member answers.',
-    `It exits with 0 for healthy, ${verdicts.degraded.code} if a member is down or behind, ${verdicts.failing.code} without a leader or with an alarm, and ${verdicts.unknown.code} if some members could not be asked.`,
+    `It exits with 0 for healthy, ${verdicts.degraded.code} if a member is down or behind, ${verdicts.failing.code} without a leader or with an alarm, and ${verdicts.unknown.code} if some members could not be asked or a read timed out.`,
   ],
   examples: [
     ['Is the cluster well?', 'conclave status'],
@@ -114,7 +114,7 @@ function heldUpIn(machines: readonly MachineInfo[]): string | undefined {
   return heldUp.length === 0 ? undefined : heldUp.join(', ');
 }
 
-function reasonOf({ outage, error, members, alarms, health, machines = [] }: ClusterStatus): string {
+function reasonOf({ outage, error, members, alarms, health, problems, machines = [] }: ClusterStatus): string {
   const answering = members.filter(({ isReachable }) => isReachable).length;
   const presence = answering === members.length ? count(members.length, 'member') : `${answering} of ${members.length} members answering`;
   const heldUp = heldUpIn(machines);
@@ -124,12 +124,8 @@ function reasonOf({ outage, error, members, alarms, health, machines = [] }: Clu
   if (alarms.length > 0) return `the alarm ${[...new Set(alarms.map(({ type }) => type.toUpperCase()))].join(' and ')} is raised`;
   const leader = members.find(({ role }) => role === 'leader');
   const shortfall = machines.every(({ state }) => state === 'serving') ? 'not all keep up' : 'not all machines serve';
-  const remark =
-    health === 'unknown'
-      ? ', but not all could be asked'
-      : health === 'degraded' && answering === members.length
-        ? `, but ${shortfall}`
-        : '';
+  const gap = problems.some(({ code }) => code === 'timed-out') ? 'a read timed out' : 'not all could be asked';
+  const remark = health === 'unknown' ? `, but ${gap}` : health === 'degraded' && answering === members.length ? `, but ${shortfall}` : '';
   return `${presence}${leader === undefined ? '' : `, led by ${nameOf(leader)}`}${remark}`;
 }
 

@@ -197,6 +197,28 @@ test('posts a finding when it begins, gets worse and ends, but not again after a
   expect(receiver.texts).toEqual([`Ended: ${title}`]);
 });
 
+test('does not end a finding while a read of its area times out', async () => {
+  const { store, client, receiver, start } = await open();
+  const { cluster: members } = client;
+  const { member } = await store.run(members.addLearner(['http://127.0.0.1:1']));
+  const expiresAt = new Date(client.runtime.wall()).toISOString();
+  const inspect = vi.spyOn(Object.getPrototypeOf(client.maintenance.at('any:1')), 'inspect');
+  onTestFinished(() => inspect.mockRestore());
+  inspect.mockResolvedValue({ certificates: [{ owner: 'member', subject: 'CN=m1', expiresAt }], metrics: undefined });
+  await start();
+  await store.advance(30_000);
+  expect(receiver.texts.splice(0).join()).toContain('certificate');
+  inspect.mockRejectedValue(
+    new ConclaveError({ code: 'unavailable', message: 'late', outcome: 'not-applied', details: { isTimedOut: true } }),
+  );
+  await store.advance(120_000);
+  expect(receiver.texts).toEqual([]);
+  inspect.mockRestore();
+  await store.run(members.remove(member.id));
+  await store.advance(30_000);
+  expect(receiver.texts.join()).toMatch(/Ended: The certificate/);
+});
+
 test('posts an outage of the store, and its end', async () => {
   const { store, receiver, start } = await open(3);
   await start();

@@ -200,7 +200,7 @@ class Poster {
     for (const [id, text] of this.#findings) {
       const [area, code] = JSON.parse(id) as readonly string[];
       // A finding is also missing while its area cannot be examined, or a group stands for it.
-      const isExamined = !isPending && checks.some((check) => check.area === area && check.state !== 'skipped');
+      const isExamined = !isPending && checks.some((check) => check.area === area && check.state !== 'skipped' && !check.isTimedOut);
       const isGrouped = findings.some((one) => one.area === area && one.code === code && one.count > 1);
       if (!current.has(id) && isExamined && !isGrouped) add(id, text.replace(/^\w+/, 'Ended'), true);
     }

@@ -1,5 +1,13 @@
 import { type Client, isConclaveError, type RequestOptions, waitUntil } from '@conclave/sdk';
 
+interface HistoryStart {
+  /** Null after a failure or a timeout, and for a user who may read no key. */
+  readonly revision: string | null;
+  readonly failure: string | null;
+  /** True if the cluster serves, but has not told the revision in time. */
+  readonly isTimedOut?: boolean;
+}
+
 /** Finds the revision at which the history begins. Its read needs a majority, and so also shows whether the cluster serves. */
 export class Compaction {
   readonly #client: Client;
@@ -11,10 +19,11 @@ export class Compaction {
     this.#client = client;
   }
 
-  /** Rejects only if a login is required. `revision` is null after a failure, and for a user who may read no key. */
-  async read(options: RequestOptions): Promise<{ readonly revision: string | null; readonly failure: string | null }> {
+  /** Rejects only if a login is required. */
+  async read(options: RequestOptions): Promise<HistoryStart> {
     try {
-      return { revision: (await this.#withPermission(options))?.toString() ?? null, failure: null };
+      const revision = await this.#withPermission(options);
+      return { revision: revision?.toString() ?? null, failure: null, isTimedOut: revision === undefined };
     } catch (error) {
       // etcd 3.4 lists its members without a login, so this read is the first to be refused.
       if (isConclaveError(error, 'user-empty')) throw error;

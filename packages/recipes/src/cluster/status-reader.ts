@@ -1,5 +1,6 @@
 import { type CertificateInfo, type Client, isConclaveError, type Member, type MemberInspection, type RequestOptions } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
+import type { Problem } from '../core/operations/listing.ts';
 import { controllerUnder, later } from '../core/time.ts';
 import { Compaction } from './compaction.ts';
 import { askServePorts, isServing, machinesOf, type ServePage } from './machines.ts';
@@ -28,10 +29,13 @@ const refusal = 'the user may not ask the members for their state: this version 
 interface TimedAnswer extends Answer {
   /** True if the member did not catch up within `catchUpMs`. */
   readonly isBehind?: boolean;
+  /** True if the deadline passed before it was known whether the member catches up. */
+  readonly isLagOpen?: boolean;
 }
 
 interface InspectedAnswer extends TimedAnswer {
   readonly inspection: MemberInspection | undefined;
+  readonly isInspectionLate?: boolean;
 }
 
 /** Asks the members for their state. Remembers the last list of members, for the time in which none answers. */
@@ -49,11 +53,12 @@ export class StatusReader {
   }
 
   /** Rejects only if the client is closed, the call is cancelled, or the store refuses the login. */
-  async read({ deadlineMs = answerMs, signal }: RequestOptions): Promise<ClusterStatus> {
+  async read({ deadlineMs, signal }: RequestOptions): Promise<ClusterStatus> {
     const done = controllerUnder(signal);
-    const within = { deadlineMs, signal: done.signal };
+    const within = { deadlineMs: deadlineMs ?? answerMs, signal: done.signal };
     try {
-      const status = await this.#read(within);
+      // An inspection opens up to two connections, to a member that has just answered. By default it gets the client's deadline.
+      const status = await this.#read(within, { deadlineMs, signal: done.signal });
       if (signal?.aborted === true) throw recipeError('cancelled', 'asking the members was cancelled', signal.reason);
       return status;
     } finally {
@@ -61,7 +66,7 @@ export class StatusReader {
     }
   }
 
-  async #read(within: Limits): Promise<ClusterStatus> {
+  async #read(within: Limits, inspecting: RequestOptions): Promise<ClusterStatus> {
     const call = new RollCall(this.#client, within);
     const compacting = this.#compaction.read(within);
     // The read may fail before it is awaited.
@@ -72,12 +77,12 @@ export class StatusReader {
     const asksForPeers = isBehindProxy && plain.length < this.#members.length;
     // A silent member may come back with another release.
     for (const id of this.#inspections.keys()) if (!plain.some(({ status }) => status.memberId === id)) this.#inspections.delete(id);
-    const answers = await Promise.all(plain.map((answer) => this.#inspected(answer, asksForPeers ? 0 : inspectionMs, within)));
+    const answers = await Promise.all(plain.map((answer) => this.#inspected(answer, asksForPeers ? 0 : inspectionMs, inspecting)));
     const leader = leaderOf(answers);
     const members = this.#members.map((member) => infoOf(member, { answers, leader, call, asksForPeers })).sort(byName);
     const [newest] = answers.toSorted((one, other) => Number(other.status.raftAppliedIndex - one.status.raftAppliedIndex));
     const isLeaderless = leader === undefined && answers.length > 0;
-    const compacted = isLeaderless ? { revision: null, failure: 'no member knows a leader' } : await compacting;
+    const compacted = isLeaderless ? { revision: null, failure: 'no member knows a leader', isTimedOut: false } : await compacting;
     const isSynced = newest !== undefined || call.wasRefused();
     const { outage, error, pages } = isSynced
       ? { ...outageOf(members, leader, listFailure?.reason ?? compacted.failure), pages: pagesOf(answers, members) }
@@ -86,7 +91,8 @@ export class StatusReader {
     const isDegraded = members.some(isAtFault) || !machines.every(isServing);
     const alarms = alarmsIn(newest?.status.errors ?? []);
     const quotas = members.flatMap(({ quotaBytes }) => quotaBytes ?? []);
-    const isComplete = members.length > 0 && members.every(({ version }) => version !== null);
+    const timeouts = timeoutsOf(answers, compacted.isTimedOut === true);
+    const isComplete = timeouts.length === 0 && members.length > 0 && members.every(({ version }) => version !== null);
     return {
       health: outage !== null || alarms.length > 0 ? 'failing' : isDegraded ? 'degraded' : isComplete ? 'healthy' : 'unknown',
       outage,
@@ -103,7 +109,7 @@ export class StatusReader {
       isBehindProxy,
       revision: `${newest?.status.revision ?? 0n}`,
       isSynced,
-      problems: call.wasRefused() ? [{ code: 'permission-denied', key: '', message: refusal }] : [],
+      problems: call.wasRefused() ? [{ code: 'permission-denied', key: '', message: refusal }, ...timeouts] : timeouts,
     };
   }
 
@@ -138,7 +144,7 @@ export class StatusReader {
     let answer = first;
     while (answer.status.raftAppliedIndex < index && complaintOf(answer) === null) {
       const waitedMs = runtime.monotonic() - startedAt;
-      if (waitedMs >= within.deadlineMs || within.signal?.aborted === true) break;
+      if (waitedMs >= within.deadlineMs || within.signal?.aborted === true) return { ...answer, isLagOpen: true };
       await new Promise<void>((resolve) => later(runtime, Math.max(1, Math.min(waitedMs, catchUpMs - waitedMs)), resolve));
       const isLast = runtime.monotonic() - startedAt >= catchUpMs;
       answer = await call.askAgain(answer);
@@ -152,13 +158,14 @@ export class StatusReader {
     const known = this.#inspections.get(answer.status.memberId);
     const keptMs = isConclave(known?.inspection) ? Math.min(ageMaxMs, conclaveInspectionMs) : ageMaxMs;
     if (known !== undefined && runtime.monotonic() - known.at < keptMs) return { ...answer, inspection: known.inspection };
-    // The values stay unknown, and the next question tries again.
-    const inspection = await maintenance
-      .at(answer.address)
-      .inspect(within)
-      .catch(() => undefined);
-    if (inspection !== undefined) this.#inspections.set(answer.status.memberId, { at: runtime.monotonic(), inspection });
-    return { ...answer, inspection };
+    try {
+      const inspection = await maintenance.at(answer.address).inspect(within);
+      this.#inspections.set(answer.status.memberId, { at: runtime.monotonic(), inspection });
+      return { ...answer, inspection };
+    } catch (error) {
+      // A proxy may refuse the connection for good, which is no fault. The values stay unknown, and the next question tries again.
+      return { ...answer, inspection: undefined, isInspectionLate: isConclaveError(error) && error.details?.['isTimedOut'] === true };
+    }
   }
 
   /** Tells a cluster that is gone from one that cannot log the user in, because it has no leader. */
@@ -181,6 +188,23 @@ export class StatusReader {
     const addresses = leaderless.map(({ address }) => address).join(', ');
     return { outage: 'no-leader', error: `the metrics at ${addresses} show no leader, and a login with a password needs one`, pages };
   }
+}
+
+/** Returns the reads that ran out of time without making a member or the cluster look faulty. */
+function timeoutsOf(answers: readonly InspectedAnswer[], isHistoryLate: boolean): Problem[] {
+  const addressesOf = (flag: 'isInspectionLate' | 'isLagOpen'): string =>
+    answers.flatMap((answer) => (answer[flag] === true ? answer.address : [])).join(', ');
+  const uninspected = addressesOf('isInspectionLate');
+  const lagging = addressesOf('isLagOpen');
+  const subjects = [
+    uninspected !== '' && `the metrics of ${uninspected}, so certificates and any machines and backups of conclave serve are unknown`,
+    lagging !== '' && `${lagging} to catch up with the others`,
+    isHistoryLate && 'the revision at which the history begins',
+  ];
+  const cure = 'Try again, or allow more time with --timeout or deadlineMs';
+  return subjects.flatMap((subject) =>
+    subject === false ? [] : { code: 'timed-out', key: '', message: `timed out waiting for ${subject}. ${cure}` },
+  );
 }
 
 /** Returns the leader of the latest term in which a member knows one. */

@@ -50,7 +50,7 @@ export interface MemberInfo {
 export interface ClusterStatus extends Listing {
   /**
    * `failing` with an outage or an alarm. `degraded` if a member is silent, cut off or behind, or one of `machines` does not serve.
-   * `unknown` if none is known to be, but not all could be asked.
+   * `unknown` if none is known to be, but not all could be asked, or a read has timed out. `problems` then names that read.
    */
   readonly health: 'healthy' | 'degraded' | 'failing' | 'unknown';
   /** Null while the cluster serves this client. With `not-serving`, it has a leader. */

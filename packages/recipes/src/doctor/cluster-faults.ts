@@ -51,15 +51,22 @@ export function examineCluster(status: ClusterStatus): Examination {
     ],
     summary: facts.join(', '),
     gap: gapIn(status),
+    isTimedOut: hasTimeout(status),
   };
 }
 
-function gapIn({ members, problems, compactRevision, error }: ClusterStatus): string | undefined {
+function hasTimeout({ problems }: ClusterStatus): boolean {
+  return problems.some(({ code }) => code === 'timed-out');
+}
+
+function gapIn(status: ClusterStatus): string | undefined {
+  const { members, problems, compactRevision, error } = status;
   const hidden = members.filter(({ isConnected }) => isConnected === true).map(nameOf);
   const gaps = problems.map(({ message }) => message);
   if (hidden.length > 0)
     gaps.push(`the cluster is connected to ${hidden.join(' and ')}, but this machine is not: give an endpoint for each member`);
-  if (compactRevision === null && error === null) gaps.push('the history was not examined: that needs read permission for any one key');
+  if (compactRevision === null && error === null && !hasTimeout(status))
+    gaps.push('the history was not examined: that needs read permission for any one key');
   return gaps.length === 0 ? undefined : gaps.join('; ');
 }
 

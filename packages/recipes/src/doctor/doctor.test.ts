@@ -4,7 +4,7 @@ import { type ClusterStatus, type Diagnosis, operations } from '@conclave/recipe
 import { connect, type Namespace, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { cluster } from '@conclave/testing';
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
 import { z } from 'zod';
 import { examineCluster } from './cluster-faults.ts';
 import { commandLine } from './finding.ts';
@@ -91,6 +91,31 @@ describe('the cluster', () => {
     await c.until(() => statesOf(diagnoses.at(-1))?.every((state) => state === 'passed') === true);
     await c.run(s.client.close());
     await c.until(() => ended === 2);
+  });
+
+  test('a history whose beginning is not told in time is no healthy answer, and no missing permission', async () => {
+    await using s = await store();
+    await s.c.run(s.client.put('a', '1'));
+    await s.c.compact();
+    const { watch } = s.client;
+    vi.spyOn(s.client, 'watch').mockImplementation(() => watch.call(s.client, 'silent'));
+    expect(await s.c.run(s.ops.cluster.status())).toMatchObject({ health: 'unknown', problems: [{ code: 'timed-out' }] });
+    expect((await s.check()).checks[0]).toMatchObject({ state: 'skipped', summary: expect.not.stringContaining('permission') });
+  });
+
+  test('a member that is behind, and then stops answering, is not healthy', async () => {
+    await using s = await store(3);
+    const { members } = await s.c.run(s.ops.cluster.status());
+    const follower = members.find(({ role }) => role === 'follower')?.address as string;
+    const { maintenance, runtime } = s.client;
+    const member = maintenance.at(follower);
+    const first = { ...(await s.c.run(member.status())), raftAppliedIndex: 0n };
+    vi.spyOn(member, 'status')
+      .mockImplementation((options) => new Promise((_, reject) => runtime.timer(options?.deadlineMs ?? 0, () => reject(new Error('late')))))
+      .mockResolvedValueOnce(first);
+    const at = maintenance.at.bind(maintenance);
+    vi.spyOn(maintenance, 'at').mockImplementation((address) => (address === follower ? member : at(address)));
+    expect(await s.c.run(s.ops.cluster.status())).toMatchObject({ health: 'unknown', problems: [{ code: 'timed-out' }] });
   });
 
   test('a learner that was added and not started is a warning', async () => {

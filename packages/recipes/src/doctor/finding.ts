@@ -50,6 +50,8 @@ export interface Check {
   readonly readable?: Problem['readable'];
   /** With `readable`, the content of the part that was read, such as `3 flags`. */
   readonly visible?: string;
+  /** Set on a `failed` check if one of its reads has timed out, so that it may lack findings. */
+  readonly isTimedOut?: true;
 }
 
 /** Result of all checks. `problems` is empty: an invalid key is a finding, and a missing permission skips a check. */
@@ -79,6 +81,8 @@ export interface Examination {
   readonly readable?: Problem['readable'];
   /** Set while a fault is being checked again. */
   readonly isPending?: boolean;
+  /** True if a timeout is among the causes of `gap`. */
+  readonly isTimedOut?: boolean;
 }
 
 /** Time from which a wait is reported, and the same in words. */
@@ -104,12 +108,12 @@ const listCommands: Readonly<Record<Area, string>> = {
   counters: 'conclave counters && conclave rate-limits',
 };
 
-export function checkOf(area: Area, { faults, longWaits = [], summary: content, gap, readable }: Examination): Check {
+export function checkOf(area: Area, { faults, longWaits = [], summary: content, gap, readable, isTimedOut }: Examination): Check {
   const summary = longWaits.length === 0 ? content : `${content}; ${counted(longWaits.length, 'wait')} of ${longWait}`;
   if (gap === undefined) return { area, state: faults.length > 0 ? 'failed' : 'passed', summary };
   const denial = readable === undefined ? {} : { readable, ...(summary !== '' && { visible: summary }) };
   return faults.length > 0
-    ? { area, state: 'failed', summary: `${summary}; ${gap}`, ...denial }
+    ? { area, state: 'failed', summary: `${summary}; ${gap}`, ...denial, ...(isTimedOut && { isTimedOut }) }
     : { area, state: 'skipped', summary: gap, ...denial };
 }
 

@@ -81,7 +81,7 @@ export class MemberMaintenance {
    * Returns the certificates on which a connection to the member depends, and its metrics. Needs no login and no leader. Opens a
    * connection of its own, which passes no middleware. With a custom transport, it finds nothing.
    *
-   * @throws ConclaveError `unavailable`, `cancelled`, `client-closed`
+   * @throws ConclaveError `unavailable`, with `details.isTimedOut` if no answer came in time; `cancelled`, `client-closed`
    * @example
    * ```ts
    * const { certificates, metrics } = await client.maintenance.at('127.0.0.1:2379').inspect();
@@ -97,20 +97,22 @@ export class MemberMaintenance {
     if (sockets === undefined) return { certificates: [], metrics: undefined };
     const deadline = engine.deadlineOf(options?.deadlineMs);
     const { inspect } = await import('@conclave/wire/certificates');
-    const failure = (reason: string, cause?: unknown): ConclaveError =>
-      new ConclaveError({ code: 'unavailable', message: `${address} cannot be inspected: ${reason}`, outcome: 'not-applied', cause });
+    const failure = (reason: string, isTimedOut: boolean, cause?: unknown): ConclaveError => {
+      const message = `${address} cannot be inspected: ${reason}`;
+      return new ConclaveError({ code: 'unavailable', message, outcome: 'not-applied', details: { isTimedOut }, cause });
+    };
     return await waitUntil<MemberInspection>(
       engine,
       { deadlineMs: Math.max(0, deadline - runtime.monotonic()), signal: options?.signal },
       (resolve, reject) => {
         const end = new AbortController();
-        inspect(address, { runtime, tls: sockets.tls, signal: end.signal }).then(resolve, (error: Error) =>
-          reject(failure(error.message, error)),
+        inspect(address, { runtime, tls: sockets.tls, signal: end.signal }).then(resolve, (error: NodeJS.ErrnoException) =>
+          reject(failure(error.message, error.code === 'ETIMEDOUT', error)),
         );
         return () => end.abort();
       },
       (aborted) => {
-        throw aborted === undefined ? failure('no answer in time') : cancelled('the inspection', aborted);
+        throw aborted === undefined ? failure('no answer in time', true) : cancelled('the inspection', aborted);
       },
     );
   }

@@ -22,8 +22,8 @@ import { depthMax, isTooDeep, parseJson } from '../json-text.ts';
 
 /** Key or prefix that a list leaves out. */
 export interface Problem {
-  /** Later releases may add codes. */
-  readonly code: 'invalid-value' | 'too-large' | 'permission-denied';
+  /** Only the status of the cluster has `timed-out`. Later releases may add codes. */
+  readonly code: 'invalid-value' | 'too-large' | 'permission-denied' | 'timed-out';
   readonly key: string;
   readonly message: string;
   /** For `permission-denied`: how much of the prefix the user may read. It is `unknown` after a login with a certificate or a token. */

@@ -1,0 +1,73 @@
+// Tests of the status and the doctor that need the metrics of a real member.
+import { once } from 'node:events';
+import { type AddressInfo, createServer, connect as dial, type Socket } from 'node:net';
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import { etcdBinary, launchEtcd } from '@conclave/testkit';
+import { describe, expect, onTestFinished, test } from 'vitest';
+
+const patient = { deadlineMs: 60_000 };
+
+/** Starts a server behind a proxy that passes gRPC, and hands a request for a page to `onPage`. Returns the proxy's address. */
+async function proxied(onPage: (socket: Socket, pass: () => void) => void): Promise<string> {
+  const server = await startServer({ listen: '127.0.0.1:0', log: false });
+  const sockets: Socket[] = [];
+  const proxy = createServer((near) => {
+    sockets.push(near);
+    near.on('error', () => near.destroy());
+    near.once('data', (first) => {
+      near.pause().unshift(first);
+      const pass = (): void => {
+        const far = dial(Number(server.endpoints[0]?.split(':').at(-1)), '127.0.0.1');
+        sockets.push(far.on('error', () => near.destroy()));
+        near.pipe(far).pipe(near);
+      };
+      if (first.toString().startsWith('GET')) onPage(near, pass);
+      else pass();
+    });
+  }).listen(0, '127.0.0.1');
+  onTestFinished(async () => {
+    proxy.close();
+    for (const socket of sockets) socket.destroy();
+    await server.close();
+  });
+  await once(proxy, 'listening');
+  return `127.0.0.1:${(proxy.address() as AddressInfo).port}`;
+}
+
+/** Connects a client that cannot reach the member past the proxy. */
+async function clientAt(address: string) {
+  const client = await connect(address, { ...patient, log: false });
+  const at = client.maintenance.at.bind(client.maintenance);
+  client.maintenance.at = () => at(address);
+  return client;
+}
+
+describe('the metrics of a member', () => {
+  test.for([
+    ['never answer', () => undefined],
+    ['stop halfway', (socket: Socket) => void socket.write('HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n#')],
+  ] as const)('make the health unknown and the check skipped if they %s', async ([, onPage]) => {
+    await using client = await clientAt(await proxied(onPage));
+    const { cluster, doctor } = operations(client);
+    const [status, { checks }] = await Promise.all([cluster.status({ deadlineMs: 2_000 }), doctor.check({ deadlineMs: 2_000 })]);
+    expect(status).toMatchObject({ health: 'unknown', problems: [{ code: 'timed-out' }] });
+    expect(checks[0]).toMatchObject({ state: 'skipped', summary: expect.stringContaining('timed out waiting for the metrics') });
+  });
+
+  test("are awaited for the client's deadline", async () => {
+    await using client = await clientAt(await proxied((_, pass) => void setTimeout(pass, 1_600)));
+    expect(await operations(client).cluster.status()).toMatchObject({ problems: [], members: [{ release: expect.any(String) }] });
+  });
+
+  test.for([
+    ['closes the connection', (socket: Socket) => void socket.destroy()],
+    ['resets the connection', (socket: Socket) => void socket.resetAndDestroy()],
+    ['answers 404', (socket: Socket) => void socket.end('HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n')],
+  ] as const)('are not missed if a proxy %s', async ([, onPage]) => {
+    await using client = await clientAt(await proxied(onPage));
+    expect((await operations(client).cluster.status(patient)).health).toBe('healthy');
+    expect((await operations(client).doctor.check(patient)).checks[0]?.state).toBe('passed');
+  });
+});
