@@ -197,15 +197,15 @@ test.runIf(isWhole)('upgrades one machine at a time', async () => {
 async function restore(command: string): Promise<void> {
   await onEach(three, tasks.below('Restore'));
   await asRoot('m1', command);
-  await onEach(['m2', 'm3'], tasks.below('Restore', 2));
-  await onEach(three, tasks.below('Restore', 3));
+  await onEach(['m2', 'm3'], tasks.below('Restore', 3));
+  await onEach(three, tasks.below('Restore', 4));
   await untilReady(three);
 }
 
 test.runIf(isWhole)('restores from a survivor, after the loss of a majority', async () => {
   await onEach(['m2', 'm3'], 'systemctl stop; rm -r /var/lib/conclave; systemctl start conclave-serve');
   await untilSays('m2', 'the cluster has lost its majority');
-  await restore(tasks.below('Restore', 1).replace(' /var/backups/conclave', ''));
+  await restore(tasks.below('Restore', 1));
   expect(await withUrl(url, 'get cart/items')).toBe('3');
 });
 
@@ -215,7 +215,7 @@ test.runIf(isWhole)('restores the latest backup, and keeps the URL of the servic
   await asRoot('m1', 'systemctl stop; rm -f /var/backups/conclave/*; systemctl start conclave-serve');
   await vi.waitFor(() => shell('m1', 'ls /var/backups/conclave/*.db'), patiently);
   await withUrl(url, 'put cart/items 5');
-  await restore(tasks.below('Restore', 1));
+  await restore(tasks.below('Restore', 2));
   expect(await withUrl(url, 'get cart/items')).toBe('4');
   const { revision } = JSON.parse(await asRoot('m1', 'conclave status --json')) as { revision: string };
   expect(Number(revision)).toBeGreaterThan(1_000_000_000);

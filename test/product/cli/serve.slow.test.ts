@@ -210,6 +210,37 @@ describe('serve restore from backups', () => {
     expect(existsSync(data)).toBe(flag === '--yes');
   });
 
+  async function storeMemberAt(revision: number): Promise<void> {
+    await storeMember();
+    await using server = await startServer({ dataDir: join(data, 'member-1'), listen: address, log: false });
+    await using client = await connect({ endpoints: server.endpoints, log: false });
+    for (let at = 1; at < revision; at++) await client.put('own', '');
+  }
+
+  test('warns that this machine has newer data, and names a source that keeps it', async () => {
+    const file = await saveBackup('c1', 1);
+    await storeMemberAt(7);
+    const warning = /newer\s+data.*1\s+key\s+at\s+revision\s+7\b.*member-1/s;
+    expect((await verb('restore', folder, '--dry-run')).stdout).toMatch(warning);
+    expect((await verb('restore', file, '--dry-run', '--json')).stderr).toMatch(warning);
+    expect((await verb('restore', '--dry-run')).stdout).not.toContain('newer');
+    expect((await verb('restore', file, '--yes')).stdout).toMatch(warning);
+    expect(JSON.parse((await verb('restore', join(data, 'member-1'), '--yes', '--json')).stdout).content.revision).toBe(7);
+  });
+
+  test('does not warn of data that the backup has too', async () => {
+    const file = await saveBackup('c1', 1);
+    await storeMemberAt(6);
+    expect((await verb('restore', file, '--dry-run')).stdout).not.toContain('newer');
+  });
+
+  test('restores over damaged data, and says that it could not be compared', async () => {
+    const file = await saveBackup('c1', 1);
+    await storeMemberAt(7);
+    writeFileSync(join(data, 'member-1', 'member', 'state', 'data.mdb'), Buffer.alloc(65_536, 7));
+    expect(await verb('restore', file, '--yes')).toMatchObject({ code: 0, stdout: expect.stringContaining('may be newer') });
+  });
+
   test('warns before tokens first jump to 15 digits, unless the bump is given', async () => {
     const file = await saveBackup('c1', 1);
     const planOf = async (...words: string[]): Promise<string> => (await verb('restore', ...words, '--dry-run')).stdout;

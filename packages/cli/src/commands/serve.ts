@@ -79,16 +79,24 @@ async function confirmAndRestore(
   { dataDir, bumpRevision }: { dataDir: string; bumpRevision: number | undefined },
   cli: Context,
 ): Promise<void> {
-  const { describeSource, isFirstJump, restore: restoreFrom, salvageLines } = await import('@conclave/server/internal/serve');
+  const {
+    describeOwnData,
+    describeSource,
+    isFirstJump,
+    restore: restoreFrom,
+    salvageLines,
+  } = await import('@conclave/server/internal/serve');
   const facts = await describeSource(source, dataDir);
   if (source.isSalvage === true && facts.problem !== null) throw new Failure('failed', facts.problem);
   for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
   if (facts.keys === 0)
     cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster. If you expect data, name another backup');
   const jumps = bumpRevision === undefined && facts.revision !== null && (await isFirstJump(facts.revision, dataDir));
+  const own = facts.revision === null ? undefined : await describeOwnData(source, dataDir);
+  const warnings = [own && ownDataWarning(own, facts), jumps && largeTokens].filter((warning) => typeof warning === 'string');
   // JSON has no text of the plan.
-  if (jumps && cli.options.json === true) cli.terminal.warn(largeTokens);
-  const content = [...contentOf(facts), jumps && `Warning: ${largeTokens}.`];
+  if (cli.options.json === true) for (const warning of warnings) cli.terminal.warn(warning);
+  const content = [...contentOf(facts), ...warnings.map((warning) => `Warning: ${warning}.`)];
   const fields = { source: source.path, content: facts };
   const plan = [
     `This makes a new cluster from ${source.path}, with this machine as its only member.`,
@@ -114,6 +122,17 @@ async function confirmAndRestore(
     );
   if (neededQuotaBytes > quotaBytes)
     cli.terminal.warn(`the data needs ${size(neededQuotaBytes)}: end the line of serve with -- --quota-backend-bytes ${neededQuotaBytes}`);
+}
+
+/** Returns a warning if the data of this machine is ahead of the source, or may be. */
+function ownDataWarning(own: SourceFacts & { readonly path: string }, source: SourceFacts): string | undefined {
+  if (own.revision === null) return `the data of this machine may be newer than the source, but cannot be read now: ${own.problem}`;
+  if (own.revision <= (source.revision ?? 0)) return undefined;
+  const cluster = source.clusterId === null || source.clusterId === own.clusterId ? '' : `, from cluster ${own.clusterId}`;
+  return (
+    `this machine has newer data than the source: ${count(own.keys ?? 0, 'key')} at revision ${own.revision}${cluster}. ` +
+    `The new cluster lacks those writes, so a killed flag may be on again. To keep them, restore from ${own.path} instead`
+  );
 }
 
 async function readIdentities(file: string, cli: Context): Promise<Buffer> {

@@ -178,6 +178,18 @@ export async function describeSource({ path, plain, backup, isSalvage }: FoundSo
   }
 }
 
+/** Describes the member that a restore from `source` would set aside. Undefined if the machine has none, or it is the source. */
+export async function describeOwnData(
+  source: FoundSource,
+  dataDir: string,
+): Promise<(SourceFacts & { readonly path: string }) | undefined> {
+  // An empty machine has nothing to compare, and the restore itself reports a data dir that cannot be read.
+  const own = await findSource(dataDir, dataDir).catch(() => undefined);
+  if (own === undefined || own.path === source.path || !isDataDir(own.path)) return undefined;
+  // The database alone may lack the latest writes, so the log is replayed as for a source.
+  return { ...(await describeSource(own, dataDir)), path: own.path };
+}
+
 /** Returns whether the default bump would be the first to give the tokens 15 digits, as far as the source and the data dir tell. */
 export async function isFirstJump(revision: number, dataDir: string): Promise<boolean> {
   // The restore itself reports a data dir that cannot be read.

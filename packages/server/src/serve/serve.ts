@@ -32,7 +32,15 @@ export { salvageLines } from '../member/salvage-report.ts';
 export { urlOf } from './address.ts';
 export { reset, restore } from './recovery.ts';
 export type { Activity, BackupState, Overview } from './report.ts';
-export { decryptSource, describeSource, type FoundSource, findSource, isFirstJump, type SourceFacts } from './restore-source.ts';
+export {
+  decryptSource,
+  describeOwnData,
+  describeSource,
+  type FoundSource,
+  findSource,
+  isFirstJump,
+  type SourceFacts,
+} from './restore-source.ts';
 
 /** The options of the command. */
 export interface ServeOptions {
