@@ -2,9 +2,9 @@
 import { once } from 'node:events';
 import { type AddressInfo, createServer, connect as dial, type Socket } from 'node:net';
 import { operations } from '@conclave/recipes/operations';
-import { connect } from '@conclave/sdk';
+import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { etcdBinary, launchEtcd } from '@conclave/testkit';
+import { etcdBinary, eventually, launchEtcd } from '@conclave/testkit';
 import { describe, expect, onTestFinished, test } from 'vitest';
 
 const patient = { deadlineMs: 60_000 };
@@ -69,5 +69,38 @@ describe('the metrics of a member', () => {
     await using client = await clientAt(await proxied(onPage));
     expect((await operations(client).cluster.status(patient)).health).toBe('healthy');
     expect((await operations(client).doctor.check(patient)).checks[0]?.state).toBe('passed');
+  });
+});
+
+describe('the history', () => {
+  async function write(client: Client, count: number, value: string): Promise<void> {
+    for (let at = 0; at < count; at += 250) await Promise.all(Array.from({ length: 250 }, () => client.put('tick', value)));
+  }
+
+  async function codesOf(client: Client): Promise<string[]> {
+    return (await operations(client).doctor.check(patient)).findings.map(({ code }) => code);
+  }
+
+  test.for([
+    ['compacts by size', {}, []],
+    ['has a retention', { autoCompactionRetention: '1h' }, []],
+    ['has only a quota', { quotaBackendBytes: 2 ** 32 }, ['never-compacted']],
+  ] as const)('is judged by the settings of a server that %s', async ([, options, codes]) => {
+    await using server = await startServer({ listen: '127.0.0.1:0', log: false, ...options });
+    await using client = await connect({ endpoints: server.endpoints, log: false, ...patient });
+    await write(client, 10_000, '');
+    expect(await codesOf(client)).toEqual(codes);
+  });
+
+  test.skipIf(etcdBinary('3.5', 'etcd') === undefined)('is reported at half of the quota of etcd, also after a compaction', async () => {
+    const quotaBytes = 8 * 2 ** 20;
+    await using etcd = await launchEtcd({ version: '3.5', flags: [`--quota-backend-bytes=${quotaBytes}`] });
+    await using client = await connect(etcd.address, { log: false, ...patient });
+    await write(client, 250, '');
+    await client.compact(200n);
+    expect(await codesOf(client)).toEqual([]);
+    while ((await client.maintenance.at(etcd.address).status()).dbSizeBytes < 0.55 * quotaBytes)
+      await write(client, 250, 'x'.repeat(1_000));
+    await eventually('the warning', async () => (await codesOf(client)).includes('never-compacted'));
   });
 });

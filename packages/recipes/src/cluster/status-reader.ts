@@ -24,6 +24,7 @@ const conclaveInspectionMs = 3_000;
 /** Errors that say nothing about the cluster. */
 const ownErrors =
   /^(client-closed|cancelled|invalid-argument|unauthenticated|authentication-failed|no-password-user|user-empty|invalid-auth-token)$/;
+const autoCompactions = ['size', 'retention', 'none'] as const;
 const refusal = 'the user may not ask the members for their state: this version of etcd needs the role root';
 
 interface TimedAnswer extends Answer {
@@ -269,6 +270,8 @@ function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round):
     sizeInUseBytes: status?.dbSizeInUseBytes ?? null,
     quotaUsedBytes: (isConclave(inspection) ? status?.dbSizeInUseBytes : status?.dbSizeBytes) ?? null,
     quotaBytes: quota > 0 ? quota : null,
+    autoCompaction: autoCompactions.find((by) => metricOf(inspection, `conclave_auto_compaction\\{by="${by}"\\}`) === 1) ?? null,
+    keys: metricOf(inspection, 'etcd_debugging_mvcc_keys_total') ?? null,
     latencyMs: answer?.latencyMs ?? null,
     requests: requestsOf(inspection),
     certificateExpiresAt: ends?.sort()[0] ?? null,

@@ -39,6 +39,10 @@ export interface MemberInfo {
   readonly quotaBytes: number | null;
   /** Size that counts towards the quota: that of the file for etcd, and the part in use for conclave-server. */
   readonly quotaUsedBytes: number | null;
+  /** Limit by which it compacts its history. Null for etcd, up to Conclave 0.5.0, and if its metrics cannot be read. */
+  readonly autoCompaction?: 'size' | 'retention' | 'none' | null;
+  /** Number of keys that exist. Null if its metrics do not tell. In a feed, up to a minute old. */
+  readonly keys?: number | null;
   readonly latencyMs: number | null;
   /** Number of calls that it has received since its start. Null if its metrics cannot be read. In a feed, up to a minute old. */
   readonly requests?: number | null;

@@ -12,8 +12,11 @@ const quotaWarning = 0.8;
 const quotaCritical = 0.95;
 /** Default quota of etcd, which is assumed for a member that does not tell its own. */
 const assumedQuotaBytes = 2 * 1_024 ** 3;
-/** Number of revisions from which a history that was never compacted is reported. */
+/** Number of revisions from which a history is reported that is known to grow without limit. */
 const historyMax = 10_000;
+/** Share of the quota from which any other history is reported, unless it has fewer revisions than the cure keeps. */
+const historyWarning = 0.5;
+const historyMin = 1_000;
 
 export function examineCluster(status: ClusterStatus): Examination {
   const { members, leader, outage, isSynced } = status;
@@ -226,25 +229,35 @@ function quotaFaults(status: ClusterStatus): Fault[] {
   ];
 }
 
-function historyFaults({ compactRevision, revision, members }: ClusterStatus): Fault[] {
-  if (compactRevision !== '0' || Number(revision) < historyMax) return [];
+/** Judges the history by the leader, whose settings decide when the cluster compacts. */
+function historyFaults({ compactRevision, revision, members, alarms }: ClusterStatus): Fault[] {
+  const leader = members.find(({ role }) => role === 'leader');
+  if (leader === undefined || compactRevision === null || alarms.some(({ type }) => type === 'nospace')) return [];
+  const kept = Number(revision) - Number(compactRevision);
+  const wasCompacted = compactRevision !== '0';
+  if (!willFillQuota(leader, kept, wasCompacted)) return [];
   return [
     {
       code: 'never-compacted',
       severity: 'warning',
       subject: null,
-      title: 'The history was never compacted, and grows with each write',
-      evidence: [
-        `all ${counted(Number(revision), 'revision')} are kept`,
-        ...members
-          .filter(({ role }) => role === 'leader')
-          .filter(({ isReachable }) => isReachable)
-          .map(sizeOf),
-      ],
-      cure: 'Start the members with --auto-compaction-retention 1h. If they have that flag, wait for its time to pass. Or compact by hand.',
+      title: wasCompacted ? 'The history is filling the quota' : 'The history was never compacted, and grows with each write',
+      evidence: [`${wasCompacted ? 'the last' : 'all'} ${counted(kept, 'revision')} are kept`, sizeOf(leader)],
+      cure: 'Start the members with --auto-compaction-retention 1h. If they have that flag, shorten its time, or raise the quota. A compaction by hand helps only for a while.',
       command: 'conclave compact --keep 1000',
     },
   ];
+}
+
+/** etcd does not tell whether it compacts, and a program may compact any store. So in most cases only the size shows a fault. */
+function willFillQuota(member: MemberInfo, kept: number, wasCompacted: boolean): boolean {
+  const { autoCompaction = null, keys = null, sizeInUseBytes } = member;
+  if (autoCompaction === 'size' || (autoCompaction === 'retention' && wasCompacted)) return false;
+  if (autoCompaction === 'none' && !wasCompacted && kept >= historyMax) return true;
+  const share = (sizeInUseBytes ?? 0) / (quotaOf(member) ?? Number.POSITIVE_INFINITY);
+  // No compaction shrinks a store that consists of its current keys.
+  const isMostlyHistory = keys === null ? !wasCompacted : kept > 2 * keys;
+  return share >= historyWarning && kept >= historyMin && isMostlyHistory;
 }
 
 function certificateFaults({ members, certificates, checkedAt }: ClusterStatus): Fault[] {

@@ -157,8 +157,17 @@ describe('the cluster', () => {
       faults: [{ severity: 'warning', title: expect.stringContaining('assumed quota') }],
       summary: expect.stringContaining('quota unknown'),
     });
-    expect(['9999', '10000'].map((revision) => codes({}, { revision }))).toEqual([[], ['warning never-compacted']]);
-    expect(codes({}, { revision: '10000', compactRevision: '2' })).toEqual([]);
+    const history = ['warning never-compacted'];
+    expect(['9999', '10000'].map((revision) => codes({ autoCompaction: 'none' }, { revision }))).toEqual([[], history]);
+    const half = { quotaBytes: 100, quotaUsedBytes: 50, sizeInUseBytes: 50, keys: 10 };
+    const kinds = ['size', 'retention', 'none', null];
+    const byKind = (member: object, compactRevision: string) =>
+      kinds.map((autoCompaction) => codes({ ...half, ...member, autoCompaction }, { revision: '30000', compactRevision }));
+    expect(byKind({}, '0')).toEqual([[], history, history, history]);
+    expect(byKind({}, '2')).toEqual([[], [], history, history]);
+    expect(byKind({ sizeInUseBytes: 49 }, '0')).toEqual([[], [], history, []]);
+    expect(byKind({ sizeInUseBytes: 49 }, '2')).toEqual([[], [], [], []]);
+    expect(byKind({ keys: 20_000 }, '2')).toEqual([[], [], [], []]);
     expect([31, 30, 7].map((days) => codes({ certificateExpiresAt: inDays(days) }))).toEqual([
       [],
       ['warning certificate-expiring'],

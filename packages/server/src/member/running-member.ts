@@ -231,6 +231,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     connectedSince: (id) => connectedSince(peers, id),
     trafficWith: (id) => peers?.trafficWith?.(id),
     diskCounts: { log: log.counts, commits: store.commits },
+    autoCompaction: options.trimsHistory ? 'size' : settings.autoCompactionRetention > 0 ? 'retention' : 'none',
     databaseSize: () => store.size(),
     stateView: () => mvcc.index.view(store.view()),
     isOutOfRoom: () => room.isShort && room.mayWait,

@@ -15,5 +15,7 @@ export interface MeasuredMember extends ServedMember {
   readonly leases: LeaseTable;
   readonly watches: WatchHub;
   readonly diskCounts: { readonly log: Log['counts']; readonly commits: Histogram };
+  /** With `size`, the member may have a retention too. */
+  readonly autoCompaction: 'size' | 'retention' | 'none';
   trafficWith(id: bigint): Readonly<PeerTraffic> | undefined;
 }

@@ -155,6 +155,7 @@ function reportDisk(page: MetricsPage, member: MeasuredMember): void {
   page.gauge('etcd_mvcc_db_total_size_in_bytes', 'Size of the database file.')(total);
   page.gauge('etcd_mvcc_db_total_size_in_use_in_bytes', 'Bytes in use in the database file.')(inUse);
   page.gauge('etcd_server_quota_backend_bytes', 'Quota of the database; +Inf without one.')(quotaBytes);
+  page.gauge('conclave_auto_compaction', '1, with what limits the history: size, retention or none.')(1, { by: member.autoCompaction });
 }
 
 function reportKeys(page: MetricsPage, { mvcc }: MeasuredMember): void {
