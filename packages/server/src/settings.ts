@@ -243,7 +243,10 @@ export const memberSettings = {
     default: 5000,
     help: 'Applied entries kept for followers that lag. A follower that lags further receives a snapshot.',
   },
-  /** Bytes of data at which the database raises the alarm NOSPACE and refuses writes. 0 (default): 2 GiB. Below 0: no limit. */
+  /**
+   * Bytes of data at which the database raises the alarm NOSPACE and refuses writes. 0 (default): 2 GiB. Below 0: no limit. Any value
+   * but 0 ends the compaction by size of `startServer`, so set `autoCompactionRetention` with it.
+   */
   quotaBackendBytes: {
     flag: 'quota-backend-bytes',
     type: 'integer',

@@ -5,7 +5,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { etcdBinary, eventually, launchEtcd } from '@conclave/testkit';
-import { describe, expect, onTestFinished, test } from 'vitest';
+import { describe, expect, onTestFinished, test, vi } from 'vitest';
 
 const patient = { deadlineMs: 60_000 };
 
@@ -103,4 +103,12 @@ describe('the history', () => {
       await write(client, 250, 'x'.repeat(1_000));
     await eventually('the warning', async () => (await codesOf(client)).includes('never-compacted'));
   });
+});
+
+test('the error and the warning of a full store say that a quota ends the compaction by size', async () => {
+  const log = { debug: vi.fn(), info: vi.fn(), warn: vi.fn(), error: vi.fn() };
+  await using server = await startServer({ quotaBackendBytes: 100_000, log });
+  await using client = await connect({ endpoints: server.name, transport: server.transport, log: false, ...patient });
+  await expect(client.put('large', 'x'.repeat(200_000))).rejects.toThrow('ends the compaction by size');
+  expect(log.error).toHaveBeenCalledWith(expect.anything(), expect.stringContaining('ends the compaction by size'));
 });

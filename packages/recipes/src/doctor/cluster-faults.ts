@@ -17,6 +17,7 @@ const historyMax = 10_000;
 /** Share of the quota from which any other history is reported, unless it has fewer revisions than the cure keeps. */
 const historyWarning = 0.5;
 const historyMin = 1_000;
+const fittingRetention = 'A retention of 1h in 2 GiB fits 200 locks a second whose names never repeat.';
 
 export function examineCluster(status: ClusterStatus): Examination {
   const { members, leader, outage, isSynced } = status;
@@ -199,8 +200,10 @@ function memberFaults(member: MemberInfo, status: ClusterStatus): Fault[] {
 }
 
 function fullQuotaCure(status: ClusterStatus): string {
-  const place = isServe(status) ? ', which conclave serve takes after --' : '';
-  return `If the keys themselves fill the quota, delete some or raise --quota-backend-bytes${place}.`;
+  const cure = 'If the keys themselves fill the quota, delete some or raise --quota-backend-bytes';
+  if (isServe(status)) return `${cure}, which conclave serve takes after --.`;
+  const isTrimmed = status.members.some(({ autoCompaction }) => autoCompaction === 'size');
+  return isTrimmed ? `${cure}. A quota or a retention ends the compaction by size, so set both. ${fittingRetention}` : `${cure}.`;
 }
 
 function quotaFaults(status: ClusterStatus): Fault[] {
@@ -243,7 +246,7 @@ function historyFaults({ compactRevision, revision, members, alarms }: ClusterSt
       subject: null,
       title: wasCompacted ? 'The history is filling the quota' : 'The history was never compacted, and grows with each write',
       evidence: [`${wasCompacted ? 'the last' : 'all'} ${counted(kept, 'revision')} are kept`, sizeOf(leader)],
-      cure: 'Start the members with --auto-compaction-retention 1h. If they have that flag, shorten its time, or raise the quota. A compaction by hand helps only for a while.',
+      cure: `Start the members with --auto-compaction-retention 1h. If they have that flag, shorten its time, or raise the quota. ${fittingRetention} A compaction by hand helps only for a while.`,
       command: 'conclave compact --keep 1000',
     },
   ];

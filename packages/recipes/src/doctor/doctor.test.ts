@@ -157,6 +157,9 @@ describe('the cluster', () => {
       faults: [{ severity: 'warning', title: expect.stringContaining('assumed quota') }],
       summary: expect.stringContaining('quota unknown'),
     });
+    const cureOf = (autoCompaction: string | null) => judged({ quotaBytes: 100, quotaUsedBytes: 80, autoCompaction }).faults[0]?.cure;
+    expect(cureOf('size')).toContain('ends the compaction by size');
+    expect(cureOf(null)).not.toContain('by size');
     const history = ['warning never-compacted'];
     expect(['9999', '10000'].map((revision) => codes({ autoCompaction: 'none' }, { revision }))).toEqual([[], history]);
     const half = { quotaBytes: 100, quotaUsedBytes: 50, sizeInUseBytes: 50, keys: 10 };

@@ -37,7 +37,8 @@ const repeatable: ReadonlySet<number> = new Set([StatusCode.CANCELLED, StatusCod
 const noSpaceCure =
   'The store has reached its quota, or its disk is full. Delete keys and compact the history (client.compact, and ' +
   'autoCompactionRetention or --auto-compaction-retention on the server), or raise the quota (quotaBackendBytes, ' +
-  '--quota-backend-bytes). etcd also needs a defragmentation. Then call client.maintenance.disarm()';
+  '--quota-backend-bytes). With startServer, either option ends the compaction by size, so set a retention that fits: 1h in 2 GiB ' +
+  'fits 200 locks a second whose names never repeat. etcd also needs a defragmentation. Then call client.maintenance.disarm()';
 
 /** Returns whether to retry an idempotent request. */
 export function isTransient(end: CallEnd): boolean {

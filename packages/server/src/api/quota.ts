@@ -8,7 +8,8 @@ const keyOverheadBytes = 256;
 
 export const spaceCure: string =
   'Delete keys and compact the history (option autoCompactionRetention, flag --auto-compaction-retention), ' +
-  'or raise the quota (quotaBackendBytes, --quota-backend-bytes)';
+  'or raise the quota (quotaBackendBytes, --quota-backend-bytes). With startServer, either option ends the compaction by size, so ' +
+  'set a retention that fits: 1h in 2 GiB fits 200 locks a second whose names never repeat';
 
 /** The warning of a member whose database has reached its quota. */
 export function quotaReached(memberId: bigint): { readonly code: string; readonly message: string } {

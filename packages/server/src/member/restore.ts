@@ -68,7 +68,10 @@ export interface RestoredMember {
   readonly revision: number;
   /** Bytes that count towards the quota. */
   readonly sizeBytes: number;
-  /** Smallest `quotaBackendBytes` to start the member with: it leaves more than half of the quota free. */
+  /**
+   * Smallest `quotaBackendBytes` to start the member with: it leaves more than half of the quota free. A quota ends the compaction by
+   * size, so set `autoCompactionRetention` with it.
+   */
   readonly neededQuotaBytes: number;
   /** Set after a salvage. The new data dir has it as text, in `member/salvage.txt`. */
   readonly salvage?: SalvageReport;
