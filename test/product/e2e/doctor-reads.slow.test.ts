@@ -2,9 +2,9 @@
 import { once } from 'node:events';
 import { type AddressInfo, createServer, connect as dial, type Socket } from 'node:net';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, connect } from '@conclave/sdk';
+import { type Client, connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { etcdBinary, eventually, launchEtcd } from '@conclave/testkit';
+import { etcdBinary, eventually, freePort, launchEtcd } from '@conclave/testkit';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 
 const patient = { deadlineMs: 60_000 };
@@ -47,7 +47,7 @@ async function clientAt(address: string) {
 describe('the metrics of a member', () => {
   test.for([
     ['never answer', () => undefined],
-    ['stop halfway', (socket: Socket) => void socket.write('HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n#')],
+    ['stop halfway', (socket: Socket): void => void socket.write('HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n#')],
   ] as const)('make the health unknown and the check skipped if they %s', async ([, onPage]) => {
     await using client = await clientAt(await proxied(onPage));
     const { cluster, doctor } = operations(client);
@@ -62,13 +62,36 @@ describe('the metrics of a member', () => {
   });
 
   test.for([
-    ['closes the connection', (socket: Socket) => void socket.destroy()],
-    ['resets the connection', (socket: Socket) => void socket.resetAndDestroy()],
-    ['answers 404', (socket: Socket) => void socket.end('HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n')],
+    ['closes the connection', (socket: Socket): void => void socket.destroy()],
+    ['resets the connection', (socket: Socket): void => void socket.resetAndDestroy()],
+    ['answers 404', (socket: Socket): void => void socket.end('HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n')],
   ] as const)('are not missed if a proxy %s', async ([, onPage]) => {
     await using client = await clientAt(await proxied(onPage));
     expect((await operations(client).cluster.status(patient)).health).toBe('healthy');
     expect((await operations(client).doctor.check(patient)).checks[0]?.state).toBe('passed');
+  });
+
+  test.skipIf(etcdBinary('3.5', 'etcd') === undefined)('are not missed on an etcd that serves them at another port', async () => {
+    await using etcd = await launchEtcd({ version: '3.5', flags: [`--listen-client-http-urls=http://127.0.0.1:${await freePort()}`] });
+    await using client = await connect(etcd.address, { log: false, ...patient });
+    expect(await operations(client).cluster.status(patient)).toMatchObject({ health: 'healthy', problems: [], members: [{ keys: null }] });
+  });
+
+  test('are read for a user with a narrow role', async () => {
+    await using server = await startServer({ listen: '127.0.0.1:0', log: false, bcryptCost: 4 });
+    await using root = await connect({ endpoints: server.endpoints, log: false, ...patient });
+    await root.compact((await root.put('cart/a', '')).revision);
+    for (const name of ['root', 'cart']) {
+      await root.roles.add(name);
+      await root.users.add(name, { password: 'secret' });
+      await root.users.grantRole(name, name);
+    }
+    await root.roles.grantPermission('cart', { type: 'read', target: prefix('cart/') });
+    await root.auth.enable();
+    await using client = await connect(`etcd://cart:secret@${server.endpoints[0]?.replace('http://', '')}`, { log: false, ...patient });
+    const { problems, compactRevision } = await operations(client).cluster.status(patient);
+    expect(problems.map(({ code }) => code)).not.toContain('timed-out');
+    expect(compactRevision).toBe('2');
   });
 });
 

@@ -97,8 +97,8 @@ describe('the cluster', () => {
     await using s = await store();
     await s.c.run(s.client.put('a', '1'));
     await s.c.compact();
-    const { watch } = s.client;
-    vi.spyOn(s.client, 'watch').mockImplementation(() => watch.call(s.client, 'silent'));
+    const silent = s.client.watch('silent');
+    vi.spyOn(s.client, 'watch').mockReturnValue(silent);
     expect(await s.c.run(s.ops.cluster.status())).toMatchObject({ health: 'unknown', problems: [{ code: 'timed-out' }] });
     expect((await s.check()).checks[0]).toMatchObject({ state: 'skipped', summary: expect.not.stringContaining('permission') });
   });

@@ -97,7 +97,7 @@ test('under serve, the doctor advises no step that serve takes by itself', () =>
     [down, { isBehindProxy: false }],
     [{ ...down, isStarted: false }, {}],
     [{}, { alarms: [{ memberId: healthy.members[0]!.id, type: 'corrupt' }] }],
-    [{}, { revision: '99999', compactRevision: '0' }],
+    [{}, { revision: '99999', compactRevision: '0', members: healthy.members.map((one) => ({ ...one, autoCompaction: 'none' })) }],
   ];
   const byHand = /members remove|--initial-cluster|--auto-compaction/;
   for (const [first, whole] of cases) {
