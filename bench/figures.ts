@@ -14,6 +14,11 @@ export function cpuOf(pid: number, isMainThreadOnly = false): number | undefined
   }
 }
 
+/** Returns the resident memory of a process without its mapped files. Needs Linux. */
+export function anonymousBytesOf(pid: number): number {
+  return 1024 * Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))?.[1] ?? 0);
+}
+
 /** Returns the quantile for `share`, from 0 to 1; NaN if there are no values. */
 export function quantile(values: readonly number[], share: number): number {
   const sorted = [...values].sort((a, b) => a - b);

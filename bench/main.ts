@@ -12,6 +12,7 @@
 //   npm run bench -- failover [--rounds 9] [--fault disk] [--jobs 2]   locks and flags beside a sick member, also on etcd; checks the floors
 //   npm run bench -- overload [--rounds 3]                             recovery of three members that were starved of CPU, also on etcd; checks the limit
 //   npm run bench -- serve [--rounds 3] [--ms 3000] [--keys 100000]    Conclave only: healing of a wiped disk; serve beside conclave-server
+//   npm run bench -- sizing [--rate 200] [--retention 60]              Conclave only: memory and disk under hours of locks. See sizing.ts
 //   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load
 //   npm run bench -- start [--rounds 5] [--keys 0,1000000]             Conclave only: time until a restarted server serves
 //   npm run bench -- floods [--ms 20000]                               Conclave only: p99 of a client while others flood the server
@@ -56,6 +57,7 @@ import { benchServe } from './serve.ts';
 import { benchServer } from './server.ts';
 import { benchShards } from './shards.ts';
 import { benchSingle } from './single.ts';
+import { benchSizing, sizingOptions } from './sizing.ts';
 import { benchStart } from './start.ts';
 import { benchTrials } from './trials.ts';
 import { benchViews } from './views.ts';
@@ -74,6 +76,7 @@ const { values: options, positionals } = parseArgs({
     ...keysOptions,
     ...fleetOptions,
     ...failoverOptions,
+    ...sizingOptions,
   },
 });
 const what = positionals[0] ?? 'single';
@@ -111,6 +114,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
     benchFailover({ ...timing, etcd: newestEtcd, rounds: Number(options.rounds ?? 9), fault: options.fault, jobs: Number(options.jobs) }),
   crossings: () => benchCrossings(newestEtcd),
   serve: () => benchServe({ rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000), keys: Number(options.keys ?? 100_000) }),
+  sizing: () => benchSizing(options),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
@@ -140,6 +144,7 @@ if (
     'fleet',
     'connections',
     'serve',
+    'sizing',
     'heartbeats',
     'start',
     'floods',

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { freePort } from '@conclave/testkit';
-import { cpuOf } from '../figures.ts';
+import { anonymousBytesOf, cpuOf } from '../figures.ts';
 import { writtenTo } from './device.ts';
 import type { Subject } from './subjects.ts';
 
@@ -210,8 +210,7 @@ export class Store implements AsyncDisposable {
 
   #sampleMemory(): void {
     const running = this.#members.filter(({ exitCode, signalCode }) => exitCode === null && signalCode === null);
-    const kibs = running.map(({ pid }) => Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))?.[1] ?? 0));
-    this.memoryBytes = 1024 * kibs.reduce((sum, one) => sum + one, 0);
+    this.memoryBytes = running.reduce((sum, { pid = 0 }) => sum + anonymousBytesOf(pid), 0);
     this.peakMemoryBytes = Math.max(this.peakMemoryBytes, this.memoryBytes);
   }
 }
