@@ -15,7 +15,7 @@ export class ChunkPacker {
   readonly #changes: Iterator<PackedChange>;
   readonly #file: (key: Uint8Array) => Uint8Array;
   #next: IteratorResult<PackedChange> | undefined;
-  #bytes = new Uint8Array(chunkBytesMax);
+  #bytes = scratch;
   #view = new DataView(this.#bytes.buffer);
 
   /** @param file - returns the stored form of a long key */
@@ -70,6 +70,8 @@ export class ChunkPacker {
 /** Bounds of a chunk, chosen so that packing it takes well under a millisecond. A larger row gets a chunk to itself. */
 const chunkRowsMax = 1000;
 const chunkBytesMax = 256 << 10;
+/** Shared by all packers, because each chunk is copied out before another is begun. */
+const scratch = new Uint8Array(chunkBytesMax);
 
 const tableNumbers = Object.fromEntries(tables.map((table, number) => [table, number])) as Readonly<Record<Table, number>>;
 

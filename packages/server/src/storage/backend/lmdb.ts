@@ -280,7 +280,8 @@ export class LmdbBackend implements Backend {
     const requireFrom = import.meta.url ?? __filename;
     const workerData: WriterData = { requireFrom, path: this.#path, root: this.#options, table: encodings, tables, backlog: this.#backlog };
     // The writer does not inherit the flags of this process, such as loaders and inspectors.
-    const writer = new Worker(`(${writerProgram.toString()})()`, { eval: true, workerData, execArgv: [], name: 'lmdb-writer' });
+    const options = { eval: true, workerData, execArgv: [], name: 'lmdb-writer', resourceLimits: writerLimits };
+    const writer = new Worker(`(${writerProgram.toString()})()`, options);
     writer.on('message', (reply: WriterReply) => this.#onReply(reply));
     writer.on('error', (cause) => this.#lostWriter(new Error('the LMDB writer failed', { cause })));
     writer.on('exit', () => this.#lostWriter(new Error('the LMDB writer has exited')));
@@ -424,6 +425,11 @@ export const environment: RootDatabaseOptions & Readonly<Record<string, unknown>
   batchStartThreshold: Number.POSITIVE_INFINITY,
 };
 
+/**
+ * The rows of a commit survive until it ends, so V8 would grow the writer's young generation to its maximum, without gain. A small one
+ * cannot run out: its survivors move to the old generation, which has no limit of ours.
+ */
+const writerLimits = { maxYoungGenerationSizeMb: 6 };
 const headerPages = 2;
 const overdueMs = 15_000;
 /** Number of reads that may wait for the writer, and so delay a commit. This thread does further reads itself. */
