@@ -37,7 +37,7 @@ export async function runProcess(runtime: Runtime, start: () => Promise<Running>
 
 /**
  * Lets the heap grow to 2.5 times its live size between full collections, where V8 allows up to 4. Dead objects also hold buffers
- * outside the heap. This limits nothing. A factor of 2 saves a tenth more memory, but costs over 5 % of CPU at full load.
+ * outside the heap. This limits nothing. A lower factor saves more memory, but costs more CPU at full load.
  *
  * Called after the start, because a changed flag voids the code cache of Node's modules.
  */
