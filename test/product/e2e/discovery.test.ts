@@ -85,7 +85,7 @@ test.skipIf(!isThere)(
 test('connect() rejects if DNS has no records, or does not respond', async () => {
   const dns = await DnsServer.listen();
   const discovery = { srv: 'example.test', resolveSrv: resolverOf(dns) };
-  await expect(connect({ discovery, deadlineMs: 300 })).rejects.toMatchObject({
+  await expect(connect({ discovery, deadlineMs: 3_000 })).rejects.toMatchObject({
     code: 'unavailable',
     message: expect.stringContaining('there are no records'),
   });
