@@ -4,7 +4,8 @@ import base, { withoutWarnings } from './vitest.config.ts';
 /** Runs one file at a time, for the proofs that measure or that load the machine. */
 const oneByOne = {
   testTimeout: 1_200_000,
-  hookTimeout: 60_000,
+  // Deleting an installation takes minutes on a busy disk.
+  hookTimeout: 900_000,
   fileParallelism: false,
   maxWorkers: 1,
   isolate: true,

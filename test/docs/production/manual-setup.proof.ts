@@ -86,7 +86,7 @@ afterAll(async () => {
   const running = members.filter((name) => existsSync(localized(name, '/etc/systemd/pid')));
   await Promise.allSettled(running.map((name) => shell(name, 'systemctl stop')));
   home[Symbol.dispose]();
-}, 60_000);
+});
 
 test('installs and starts three members with TLS', async () => {
   await onMember('m1', guide.below('Install'));

@@ -112,7 +112,7 @@ beforeEach(({ onTestFailed }) =>
 afterAll(async () => {
   await Promise.allSettled(five.filter(isRunning).map((machine) => shell(machine, 'systemctl stop')));
   home[Symbol.dispose]();
-}, 120_000);
+});
 
 test('leads from three empty machines to a service that holds a lock, in five commands', async () => {
   const steps = [guide.below('Start'), guide.below('Start', 1), guide.below('Connect a service'), guide.below('Connect a service', 1)];

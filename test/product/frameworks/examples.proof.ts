@@ -89,7 +89,7 @@ beforeAll(async () => {
   );
 }, 900_000);
 
-afterAll(() => rmSync(home, { recursive: true, force: true }), 900_000);
+afterAll(() => rmSync(home, { recursive: true, force: true }));
 
 /** Instances of an example, with a store that starts on request. */
 class Deployment implements AsyncDisposable {

@@ -63,7 +63,7 @@ beforeAll(async () => {
 afterAll(async () => {
   await registry?.end();
   home[Symbol.dispose]();
-}, 600_000);
+});
 
 test('sets the version, and publishes only once that is committed and tagged', async () => {
   await follow('npm run set-version -- VERSION');
