@@ -117,6 +117,18 @@ describe.each(['last', 'all'] as const)('with missed: %s', (missed) => {
     expect(f.ran).toEqual([1]);
   });
 
+  test('a paused pattern that is corrected again after a rollback is not made up', async () => {
+    await using f = await fleet(missed);
+    const old = await f.join(0.5, '1');
+    await f.c.run(old.job.pause());
+    await old.crashAt(0.6);
+    await f.live(1.5, 1.6, '30');
+    await f.live(1.7, 1.8, '1');
+    await f.c.run((await f.join(2.5, '30')).job.resume());
+    await f.advanceTo(3);
+    expect(f.ran).toEqual([]);
+  });
+
   test('the times of a withdrawn canary are not made up, although its pattern is still stored', async () => {
     await using f = await fleet(missed);
     await f.join(0.1, '4');

@@ -41,10 +41,12 @@ export class PatternHistory {
     const isWithdrawn = (pause !== undefined || hasOlderProcess) && (this.#timetable.after(last) ?? Number.POSITIVE_INFINITY) > startedAt;
     const from = isWithdrawn ? startedAt : (former.at(-1)?.to ?? last);
     const replaced = isSamePattern(definition, this.#own) ? [] : [{ ...definition, from, to: startedAt }];
-    // A pattern that was withdrawn in this pause gets its times back after a rollback.
-    const earlier = former.map((one, at) =>
-      pause !== undefined && one.from === one.to && isSamePattern(one, this.#own) ? { ...one, from: former[at - 1]?.to ?? last } : one,
-    );
+    // In a pause, a rollback gives a withdrawn pattern its times back, and the next correction withdraws them again.
+    const earlier = former.map((one, at) => {
+      if (pause === undefined) return one;
+      if (isSamePattern(one, this.#own)) return one.from === one.to ? { ...one, from: former[at - 1]?.to ?? last } : one;
+      return isWithdrawn && isSamePattern(one, definition) ? { ...one, from: one.to } : one;
+    });
     const periods = [...earlier, ...replaced]
       .map((one) => ({ ...one, to: Math.min(one.to, startedAt) }))
       .filter(({ to }) => to > last)
