@@ -39,7 +39,10 @@ export async function runSeeds(options: SeedsOptions): Promise<SeedsResult> {
   let simulatedMs = 0;
   let cpuMs = 0;
   for (let seed = from; seed < from + count; seed++) {
+    const nameSeed = (): void => void process.stderr.write(`Error: seed ${seed} threw an uncaught error. Repeat it with --seed ${seed}.\n`);
+    process.on('uncaughtExceptionMonitor', nameSeed);
     const outcome = await runSeed(seed, options, seed % repeatEvery === 0);
+    process.off('uncaughtExceptionMonitor', nameSeed);
     seeds += 1;
     simulatedMs += outcome.result.simulatedMs;
     cpuMs += outcome.cpuMs;
