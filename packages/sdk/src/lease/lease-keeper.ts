@@ -216,15 +216,17 @@ export class LeaseKeeper {
   }
 
   #renew(kept: Kept): void {
+    if (!this.#kept.has(kept.lease.id)) return;
     this.#stream ??= this.#newStream();
     if (!this.#stream.isOpen) this.#stream.open();
-    if (this.#stream.isOpen) {
-      this.#ask(kept);
-      return;
+    // Opening ends the leases that have expired, which closes the stream if no other is in use.
+    if (this.#stream === undefined) this.#renew(kept);
+    else if (this.#stream.isOpen) this.#ask(kept);
+    else {
+      this.#schedule(kept);
+      this.#warn(kept.lease, 'no endpoint can be reached');
+      if (this.#engine.balancer.pick() === undefined) this.#dropSpares();
     }
-    this.#schedule(kept);
-    this.#warn(kept.lease, 'no endpoint can be reached');
-    if (this.#engine.balancer.pick() === undefined) this.#dropSpares();
   }
 
   #newStream(): RenewalStream {

@@ -430,6 +430,25 @@ describe('losing a lease', () => {
     expect(runtime.pendingTimers).toBe(0);
   });
 
+  test.each([
+    [3, 'lost'],
+    [60, 'held'],
+  ])('renews a spare lease that was granted while the machine slept, beside a lease of %i s', async (ttlSeconds, state) => {
+    const { runtime, client, script, server, lease: first } = await holding(10);
+    await runtime.run(first.revoke());
+    client.lease.takeIdle(10, true);
+    await runtime.advance(15_000);
+    const lease = await runtime.run(client.lease.grant({ ttlSeconds }));
+    script.onCall = (call) => {
+      runtime.suspend(4_000);
+      server.onCall(call);
+    };
+    client.lease.takeIdle(10, true);
+    await runtime.advance(100);
+    expect(lease.state).toBe(state);
+    expect(client.lease.takeIdle(10, true)?.remaining()).toBeGreaterThan(9_000);
+  });
+
   test('reports the loss at once when the server no longer has the lease', async () => {
     const { runtime, lease, server } = await holding(9);
     server.expiresAt.set(lease.id, 0);
@@ -581,4 +600,20 @@ test('a restore ends the leases that the store lacks at once, and keeps the othe
   await runtime.advance(100);
   expect(lease.state).toBe('lost');
   expect(restored.state).toBe('held');
+});
+
+test('a restore leaves no stream open for leases that expired while the machine slept', async () => {
+  const { client, runtime, script, server, lease } = await holding(5);
+  const second = await runtime.run(client.lease.grant({ ttlSeconds: 5 }));
+  await runtime.run(client.put('k', 'before'));
+  script.onCall = (call) => {
+    script.onCall = (next) => server.onCall(next);
+    runtime.suspend(6_000);
+    call.reply(PutResponse.encode({ header: { revision: 2 } }));
+  };
+  await runtime.run(client.put('k', 'after', { deadlineMs: 60_000 }));
+  await runtime.advance(100);
+  expect([lease.state, second.state]).toEqual(['lost', 'lost']);
+  expect(script.streams.filter(({ isEnded }) => !isEnded)).toEqual([]);
+  expect(server.renewals).toEqual([]);
 });
