@@ -64,6 +64,6 @@ export const trialMutants: readonly Mutant[] = [
     name: 'trial-ends-twice-in-the-journal',
     origin: 'found by the model: a late copy of the entry for a lost trial arrives after its repetition',
     edits: [{ file: `${operations}/trial-end.ts`, find: '[options.isGone ? entriesSince(trial) : key]', replace: '[key]' }],
-    finders: [modelled(100, 'the key is deleted')],
+    finders: [{ file: `${operations}/trial-end.test.ts` }],
   },
 ];
