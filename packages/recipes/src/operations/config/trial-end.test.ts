@@ -36,5 +36,5 @@ test.for([
   // Both read the journal before either writes, as with a request that arrives after its repetition.
   await store.run(Promise.all(ids.map(end)));
   const { kvs } = await store.run(client.list(prefix('conclave/journal/')));
-  expect(kvs.map(({ value }) => JSON.parse(value).trial).sort()).toEqual(ended);
+  expect(kvs.map(({ value }) => String(JSON.parse(value).trial)).sort()).toEqual(ended);
 });
