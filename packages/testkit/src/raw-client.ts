@@ -59,7 +59,7 @@ export class RawStream<I, O> implements Disposable {
   readonly ended: Promise<CallEnd>;
   readonly #method: MethodDescriptor<I, O>;
   readonly #stream: ClientStream;
-  readonly #received: O[] = [];
+  readonly #received: (O | Error)[] = [];
   #waiting: (() => void) | undefined;
   #end: CallEnd | undefined;
 
@@ -71,7 +71,11 @@ export class RawStream<I, O> implements Disposable {
     });
     this.#stream = connection.stream(method.path, options, {
       onMessage: (bytes) => {
-        this.#received.push(method.output.decode(bytes));
+        try {
+          this.#received.push(method.output.decode(bytes));
+        } catch (error) {
+          this.#received.push(error as Error);
+        }
         this.#wake();
       },
       onEnd: (end) => {
@@ -111,11 +115,12 @@ export class RawStream<I, O> implements Disposable {
     return this.#received.length;
   }
 
-  /** Returns the next message. Rejects if the stream ends first, or after `timeoutMs`. Supports one caller at a time. */
+  /** Returns the next message. Rejects if it is malformed, if the stream ends first, or after `timeoutMs`. Supports one caller at a time. */
   async next(timeoutMs = 60_000): Promise<O> {
     const deadline = performance.now() + timeoutMs;
     for (;;) {
       const message = this.#received.shift();
+      if (message instanceof Error) throw message;
       if (message !== undefined) return message;
       if (this.#end !== undefined) throw new Error(`the stream ended: ${this.#end.code} ${this.#end.message}`);
       const left = deadline - performance.now();

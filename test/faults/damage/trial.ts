@@ -1,7 +1,7 @@
 import { closeSync, openSync, readFileSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as pause } from 'node:timers/promises';
-import { Cluster } from '@conclave/protocol';
+import { Cluster, DecodeError } from '@conclave/protocol';
 import { ScratchDir } from '@conclave/testkit';
 import type { AnswerKey } from './answer-key.ts';
 import { Caller, Denial } from './caller.ts';
@@ -191,7 +191,9 @@ class Trial implements TrialResult {
       this.#root = undefined;
       await this.#setup.subject.kill();
     } catch (error) {
-      this.#errors.push({ verdict: 'other error', detail: `${step}: ${String(error)}` });
+      const detail = `${step}: ${String(error)}`;
+      if (error instanceof DecodeError) this.findings.push({ verdict: 'wrong', detail });
+      else this.#errors.push({ verdict: 'other error', detail });
     } finally {
       clearTimeout(timer);
     }
