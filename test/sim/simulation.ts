@@ -179,6 +179,8 @@ class Simulation {
 
   /** Pauses the clients until the markers of their writes have expired. Restarting with a larger quota would hide a stuck member. */
   async #letMarkersExpire(): Promise<void> {
+    // A crashed client restarts within this time, and would otherwise keep writing.
+    await this.#world.time.advance(5_000);
     for (const client of this.#clients) client.machine.pause();
     // A new leader restarts the TTL of a lease.
     await this.#world.time.advance(recoveryMs + markerTtlMs);
