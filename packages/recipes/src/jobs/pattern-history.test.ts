@@ -106,24 +106,24 @@ describe.each(['last', 'all'] as const)('with missed: %s', (missed) => {
     expect(f.ran).toEqual([5]);
   });
 
-  test('a time that was missed in a pause outlasts a deploy and its rollback', async () => {
+  test.each([['30'], ['30 40'], ['30 1 30 40'], ['30 1 40 30']])('a time missed in a pause outlasts a rollback of %s', async (deploys) => {
     await using f = await fleet(missed);
     const old = await f.join(0.5, '1');
     await f.c.run(old.job.pause());
     await old.crashAt(0.6);
-    await f.live(1.5, 1.6, '30');
+    for (const [at, minutes] of deploys.split(' ').entries()) await f.live(1.5 + at * 0.2, 1.6 + at * 0.2, minutes);
     await f.c.run((await f.join(2.5, '1')).job.resume());
     await f.advanceTo(3);
     expect(f.ran).toEqual([1]);
   });
 
-  test('a paused pattern that is corrected again after a rollback is not made up', async () => {
+  test.each(['1', '40'])('a paused pattern that is corrected again after a deploy of %s is not made up', async (between) => {
     await using f = await fleet(missed);
     const old = await f.join(0.5, '1');
     await f.c.run(old.job.pause());
     await old.crashAt(0.6);
     await f.live(1.5, 1.6, '30');
-    await f.live(1.7, 1.8, '1');
+    await f.live(1.7, 1.8, between);
     await f.c.run((await f.join(2.5, '30')).job.resume());
     await f.advanceTo(3);
     expect(f.ran).toEqual([]);

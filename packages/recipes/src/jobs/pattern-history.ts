@@ -51,8 +51,12 @@ export class PatternHistory {
       .map((one) => ({ ...one, to: Math.min(one.to, startedAt) }))
       .filter(({ to }) => to > last)
       .map((one) => ({ ...one, timetable: this.#timetable.withPattern(one) }));
+    const awaitsRollback = (one: FormerPattern): boolean =>
+      pause !== undefined && one.from === one.to && one === periods.find((other) => isSamePattern(other, one));
     // The newest period stays even without a missed time, because the own pattern begins at its end.
-    this.#former = periods.filter((one) => one === periods.at(-1) || firstIn(one, last) !== undefined).slice(-formerMax);
+    this.#former = periods
+      .filter((one) => one === periods.at(-1) || awaitsRollback(one) || firstIn(one, last) !== undefined)
+      .slice(-formerMax);
   }
 
   /** Returns the first time after `time`; undefined if there is none. */
