@@ -3,6 +3,7 @@ import { join } from 'node:path';
 import { Auth, allKeys, Compare_CompareTarget, type Init, KV, Lease, type MethodDescriptor } from '@conclave/protocol';
 import { RawClient, ScratchDir } from '@conclave/testkit';
 import { silentLog, systemRuntime } from '@conclave/wire';
+import { open } from 'lmdb';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { runBackupCommand } from '../cli/backup-commands.ts';
 import { downgradeDataDir } from './downgrade-data-dir.ts';
@@ -139,8 +140,8 @@ test('salvages data of format 1', async () => {
   expect(await salvaged(damaged(older, 'outdated'))).toMatchObject({ ...whole, values });
 });
 
-test('leaves a store without users open after damage in one row of meta', async () => {
-  expect(await salvaged(damaged(stopped, 'appliedTerm'))).toMatchObject({ values, areUsersLost: false, auth: { isEnabled: false } });
+test.each(['appliedTerm', 'clusterVersion'])('leaves a store without users open after damage in %s', async (row) => {
+  expect(await salvaged(damaged(stopped, row))).toMatchObject({ values, areUsersLost: false, auth: { isEnabled: false } });
 });
 
 test('locks a store that has neither sums nor users, because both may be lost', async () => {
@@ -170,6 +171,18 @@ test.each([[['auth/enabled']], [['auth/enabled', 'hashes']], [['auth/', 'hashes'
     expect(await salvaged(damaged(secured, ...texts))).toMatchObject({ areUsersLost: true, auth: { isEnabled: true } });
   },
 );
+
+test.each([0, 1])('opens no access if rows of another table take the place of the users, with %i missing', async (missing) => {
+  const source = damaged(secured);
+  const root = open({ path: join(source, 'member', 'state'), noSubdir: false });
+  const meta = root.openDB<Buffer, Buffer>({ name: 'meta', keyEncoding: 'binary', encoding: 'binary' });
+  const rows = [...meta.getRange({ start: bytes('auth/'), end: bytes('auth0') })];
+  // Takes two commits, because a salvage also tries the one before the last.
+  await Promise.all(rows.map(({ key }) => meta.remove(key)));
+  await Promise.all(rows.slice(missing).map(({ value }, at) => meta.put(bytes(`shop/${at}`), value)));
+  await root.close();
+  expect(await salvaged(source)).toMatchObject({ areUsersLost: true, auth: { isEnabled: true } });
+});
 
 test('gives root a new password if the users are lost', async () => {
   const dataDir = join(dir.path, 'locked');

@@ -79,6 +79,9 @@ function isBetter(older: SalvageReport, newer: SalvageReport): boolean {
 
 const lowestKey = new Uint8Array(0);
 const isAuthRow = (key: string): boolean => key.startsWith('auth/');
+/** Matches the other keys of `meta`. A store without users that has an unlisted one gets a root password after damage in that table. */
+const plainRow =
+  /^(alarm\/|limits\/|(appliedTerm|clusterVersion|compact(Cursor|Revision)|conversion|durableIndex|(indexed|inherited)Revision|leaseClock)$)/;
 /** Requests that can change keys. */
 const writes: readonly unknown[] = ['put', 'deleteRange', 'txn', 'leaseRevoke'];
 
@@ -162,9 +165,10 @@ class CommitSalvage {
     );
     if (hasRenamedSwitch) return false;
     const stored = [...meta.keys()].filter(isAuthRow);
+    // After a lost write, a page of another table may stand in `meta`. Its rows are intact, so only their keys give them away.
+    const plain = [...meta.keys()].filter((key) => plainRow.test(key)).length;
     // Authentication takes at least four rows, so it cannot hide in a single damaged one.
-    if (stored.length === 0 && indexOfMeta === indexOfSums && [meta.size, meta.size + 1].includes(this.#reader.rowsOf('meta') ?? -1))
-      return true;
+    if (stored.length === 0 && indexOfMeta === indexOfSums && [plain, plain + 1].includes(this.#reader.rowsOf('meta') ?? -1)) return true;
     // An old page may have old users, even beside the latest index: a commit copies the page that it finds.
     if (metaCondition === 'damaged' || !lacksSums) return false;
     // Without sums, a store that never had users looks like one whose pages of users and of sums were both lost.
