@@ -3,7 +3,7 @@
 //
 //   --clients 500 --workers 2     size of the fleet, and number of its processes. More clients need more cores, or the run measures
 //                                 their shared event loops. test/sim/fleet/crowd.slow.test.ts restarts 1,000 in virtual time
-//   --before ac16f633             commit whose servers and SDK also run the phases ticks, rest and setting. Default: the last release
+//   --before 462a7dc6             commit whose servers and SDK also run the phases ticks, rest and setting. Default: the last release
 //   --etcd PATH                   default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that keys/build.sh builds
 //   --subjects ours,etcd          of before, ours, etcd
 //   --phases ticks,rest           after the start: of ticks, rest, setting, leader, restart, overload; or none
@@ -141,16 +141,15 @@ async function measure(subject: Subject, plan: Plan, record: PhasesOptions['reco
   const { clients, limitMs, connections } = plan;
   const services = Math.ceil(clients / clientsPerService);
   const isLight = connections !== undefined;
-  // An earlier commit is compared only once it runs, so it gets a start that it survives.
   const isEarlier = isEarlierCommit(subject);
   const tree = isEarlier ? resolve(subject.command.at(-1) ?? '', '../../../..') : root;
-  await using store = await Store.open(subject, { services, limitMs, bcryptCost: isEarlier ? cheapestBcryptCost : plan.bcryptCost });
+  await using store = await Store.open(subject, { services, limitMs, bcryptCost: plan.bcryptCost });
   await using workers = await Workers.launch({
     script: isLight ? 'light-worker.ts' : 'sdk-worker.ts',
     tree,
     endpoints: store.endpoints,
     caFile: store.caFile,
-    atOnce: isEarlier ? startsAtOnce / 5 : startsAtOnce,
+    atOnce: startsAtOnce,
     services,
     clients: Array.from({ length: clients }, (_, number) => number),
     processes: plan.processes,
