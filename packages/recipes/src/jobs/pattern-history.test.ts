@@ -117,6 +117,21 @@ describe.each(['last', 'all'] as const)('with missed: %s', (missed) => {
     expect(f.ran).toEqual([1]);
   });
 
+  test.each([
+    ['was withdrawn and is rolled back', '30', '1'],
+    ['was replaced', '1,30', '59'],
+  ])('a time missed by a pattern that %s outlasts 25 other patterns in a pause', async (_, first, final) => {
+    await using f = await fleet(missed);
+    const old = await f.join(0.5, '1');
+    await f.c.run(old.job.pause());
+    await old.crashAt(0.6);
+    await f.live(1.5, 1.6, first);
+    for (let at = 0; at < 25; at++) await f.live(2 + at * 0.2, 2.1 + at * 0.2, String(31 + at));
+    await f.c.run((await f.join(7.5, final)).job.resume());
+    await f.advanceTo(8);
+    expect(f.ran).toEqual([1]);
+  });
+
   test.each(['1', '40'])('a paused pattern that is corrected again after a deploy of %s is not made up', async (between) => {
     await using f = await fleet(missed);
     const old = await f.join(0.5, '1');

@@ -54,9 +54,10 @@ export class PatternHistory {
     const awaitsRollback = (one: FormerPattern): boolean =>
       pause !== undefined && one.from === one.to && one === periods.find((other) => isSamePattern(other, one));
     // The newest period stays even without a missed time, because the own pattern begins at its end.
-    this.#former = periods
-      .filter((one) => one === periods.at(-1) || awaitsRollback(one) || firstIn(one, last) !== undefined)
-      .slice(-formerMax);
+    const needed = periods.filter((one) => one === periods.at(-1) || firstIn(one, last) !== undefined).slice(-formerMax);
+    // Withdrawn patterns have their own limit, so that they displace no missed time. The oldest is the likeliest to return.
+    const withdrawn = periods.filter(awaitsRollback).slice(0, formerMax);
+    this.#former = periods.filter((one) => needed.includes(one) || withdrawn.includes(one));
   }
 
   /** Returns the first time after `time`; undefined if there is none. */
