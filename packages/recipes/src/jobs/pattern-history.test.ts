@@ -132,6 +132,20 @@ describe.each(['last', 'all'] as const)('with missed: %s', (missed) => {
     expect(f.ran).toEqual([1]);
   });
 
+  test('a time missed in a pause outlasts a rollback, after 25 patterns that missed none', async () => {
+    await using f = await fleet(missed);
+    const old = await f.join(0.5, '30');
+    await f.c.run(old.job.pause());
+    await old.crashAt(0.6);
+    for (let at = 0; at < 25; at++) await f.live(2 + at * 0.2, 2.1 + at * 0.2, String(31 + at));
+    await f.live(7.5, 7.6, '8');
+    await f.live(8.5, 8.6, '58');
+    await f.live(8.7, 8.8, '59');
+    await f.c.run((await f.join(9.5, '8')).job.resume());
+    await f.advanceTo(10);
+    expect(f.ran).toEqual([8]);
+  });
+
   test.each(['1', '40'])('a paused pattern that is corrected again after a deploy of %s is not made up', async (between) => {
     await using f = await fleet(missed);
     const old = await f.join(0.5, '1');

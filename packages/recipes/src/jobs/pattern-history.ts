@@ -51,8 +51,11 @@ export class PatternHistory {
       .map((one) => ({ ...one, to: Math.min(one.to, startedAt) }))
       .filter(({ to }) => to > last)
       .map((one) => ({ ...one, timetable: this.#timetable.withPattern(one) }));
-    const awaitsRollback = (one: FormerPattern): boolean =>
-      pause !== undefined && one.from === one.to && one === periods.find((other) => isSamePattern(other, one));
+    const awaitsRollback = (one: FormerPattern & Period): boolean =>
+      pause !== undefined &&
+      one.from === one.to &&
+      one === periods.find((other) => isSamePattern(other, one)) &&
+      firstIn({ ...one, from: last }, last) !== undefined;
     // The newest period stays even without a missed time, because the own pattern begins at its end.
     const needed = periods.filter((one) => one === periods.at(-1) || firstIn(one, last) !== undefined).slice(-formerMax);
     // Withdrawn patterns have their own limit, so that they displace no missed time. The oldest is the likeliest to return.
