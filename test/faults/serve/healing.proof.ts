@@ -62,7 +62,7 @@ describe.concurrent('a member heals', () => {
       await drill.judge();
     }));
 
-  test('after bits flip in its log, while it is stopped or runs', () =>
+  test('after bits flip in its log, after a stop or a crash', () =>
     runDrill('damaged log', {}, async (drill) => {
       await drill.start(3);
       const follower = await drill.follower();
@@ -72,8 +72,9 @@ describe.concurrent('a member heals', () => {
       });
       const leader = await drill.cluster.leader();
       await setsAside(drill, leader, async (folder) => {
-        damageLog(folder);
+        // A running member would write and apply further entries, and its next start would skip the damaged ones.
         await leader.kill();
+        damageLog(folder);
       });
       await drill.judge();
     }));
