@@ -73,7 +73,10 @@ function vitest(finder: Finder, args: readonly string[], environment: Readonly<R
     };
     child.stdout.on('data', keep);
     child.stderr.on('data', keep);
-    const deadline = setTimeout(() => child.kill('SIGKILL'), SECONDS_MAX * 1000);
+    const deadline = setTimeout(() => {
+      output += `\nKilled after ${SECONDS_MAX} s: ${JSON.stringify(finder)}. If the machine is busy, try --jobs 1.`;
+      child.kill('SIGKILL');
+    }, SECONDS_MAX * 1000);
     child.on('error', reject);
     child.on('close', () => {
       clearTimeout(deadline);
