@@ -341,7 +341,8 @@ describe.concurrent.each(targets)('authentication', (target) => {
         }
       })();
       for (let round = 0; round < 3; round++) {
-        await pause(tokensExpiredMs);
+        // A renewal in the middle of a shorter pause would keep a simple token valid.
+        await pause(2 * tokensExpiredMs);
         watch(written.at(-1) ?? revision + 1n);
         await pause(200);
         await administrator.do(Auth.methods.userAdd, { name: `user ${round}`, password: 'p' });

@@ -213,8 +213,16 @@ const waitingForExpiry = [
   'with simple tokens.*leases are kept while tokens expire',
 ];
 
-/** Tests that wait for a simple token to expire, which the probes of a watch can keep valid. That breaks no program. They run with JWTs. */
-const ofTokensKeptAlive: ByVersion<string> = { '0.2.0': waitingForExpiry, '0.3.0': waitingForExpiry };
+/** Fails on a busy machine, also with the packages of 0.5.0: a renewal of a lease in the middle of its pause keeps the token valid. */
+const pausingBetweenRenewals = ['conclave-server with simple tokens.*leases are kept while tokens expire'];
+
+/** Tests that wait for a simple token to expire, which probes or renewals can keep valid. That breaks no program. They run with JWTs. */
+const ofTokensKeptAlive: ByVersion<string> = {
+  '0.2.0': waitingForExpiry,
+  '0.3.0': waitingForExpiry,
+  '0.4.0': pausingBetweenRenewals,
+  '0.5.0': pausingBetweenRenewals,
+};
 
 /** Tests that expect a choice which was never promised, and which is random today. */
 const ofRandomChoices: ByVersion<string> = {
