@@ -15,7 +15,7 @@ export interface Activity {
 export interface RecipeCheck {
   /**
    * Set if the recipe writes with `once`. Each such write leaves a key for up to ten minutes, so live keys can fill the tiny quotas of
-   * a run, and compaction cannot help. The clients then pause for that long when the faults end.
+   * a run, and compaction cannot help. The run then waits that long when the faults end, and again when the clients have stopped.
    */
   readonly outgrowsQuota?: boolean;
   /** Called for each new process of a client. */

@@ -95,7 +95,7 @@ class Simulation {
       void verdict.sampleHashes();
       await this.#faultyPhase();
       this.#heal();
-      if (this.#plan.quotas.length > 0 && this.#check?.outgrowsQuota === true) await this.#letMarkersExpire();
+      if (this.#mayOutgrowQuota) await this.#letMarkersExpire();
       const core = this.#world.members.filter((member) => !this.#outside.includes(member));
       // A member that was sick for minutes has more to catch up with.
       await this.#phase('recovery', () => this.#servesAt(core), recoveryMs * Math.max(1, this.#plan.faultyMs / 90_000));
@@ -109,6 +109,8 @@ class Simulation {
           this.#clients.filter((client) => !client.isIdle).map((client) => client.underWay),
         );
       }
+      // The markers written since the recovery can exceed the quota of a member that was down.
+      if (this.#mayOutgrowQuota) await time.advance(recoveryMs + markerTtlMs);
       for (const member of this.#outside) member.start();
       // The recipes write several times as much, which a slow disk needs longer to catch up with.
       await this.#phase('everybody', () => this.#servesAt(this.#world.members), (this.#check === undefined ? 1 : 4) * recoveryMs);
@@ -147,6 +149,10 @@ class Simulation {
     const client = await this.#drive(connect({ endpoints: members.map(({ name }) => name), transport, runtime, identity: false }));
     await time.run(this.#check.finish(client), { deadlineMs: checkMs });
     await this.#drive(client.close());
+  }
+
+  get #mayOutgrowQuota(): boolean {
+    return this.#plan.quotas.length > 0 && this.#check?.outgrowsQuota === true;
   }
 
   get #losesHistory(): boolean {
