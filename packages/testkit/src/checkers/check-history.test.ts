@@ -36,3 +36,21 @@ test('distinguishes unanswered writes that have the same effect now and differen
   event('delete', 'k', '', 6, 60);
   expect(checkHistory(recorder.finish(100), { settledRevision: 6 }).map(showFinding)).toEqual([]);
 });
+
+test.each([
+  { goneAt: 1_010, rules: [] },
+  { goneAt: 1_009.9, rules: ['lease-early'] },
+])('finds $rules if a lease of 1 s, requested in a busy instant at 10 ms, is gone at $goneAt ms', ({ goneAt, rules }) => {
+  const recorder = new HistoryRecorder();
+  const watch = recorder.watch(9, 0, { key: 'k', startRevision: 1 });
+  watch.message({ type: 'created', time: 0, revision: 1 });
+  for (let count = 0; count < 200; count++)
+    recorder.call(2, 10, { type: 'range', key: 'k' }).ok(10, 1, { type: 'range', kvs: [], count: 0, more: false });
+  recorder.call(1, 10, { type: 'leaseGrant', ttl: 1 }).ok(11, 1, { type: 'leaseGrant', id: '7', ttl: 1 });
+  recorder.call(1, 20, { type: 'put', key: 'k', value: '1', lease: '7' }).ok(21, 2, { type: 'put' });
+  const kv = { key: 'k', value: '1', createRevision: 2, modRevision: 2, version: 1, lease: '7' };
+  watch.message({ type: 'events', time: 21, revision: 2, events: [{ type: 'put', kv }] });
+  const deleted = { key: 'k', value: '', createRevision: 0, modRevision: 3, version: 0 };
+  watch.message({ type: 'events', time: goneAt, revision: 3, events: [{ type: 'delete', kv: deleted }] });
+  expect(checkHistory(recorder.finish(2_000)).map(({ rule }) => rule)).toEqual(rules);
+});
