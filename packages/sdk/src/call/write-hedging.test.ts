@@ -115,3 +115,45 @@ test('a refused write of which a copy was sent has the outcome unknown', async (
   refuse(writes[0] as ScriptedCall);
   await expect(runtime.run(written)).rejects.toMatchObject({ code: 'permission-denied', outcome: 'unknown' });
 });
+
+test('the copy of a write takes over when the first attempt loses its connection', async () => {
+  const { runtime, writes, write } = await besideSilentMember();
+  const written = write();
+  await runtime.advance(200);
+  writes[0]?.end(14, { message: 'connection lost' });
+  await runtime.advance(1);
+  commit(writes[1] as ScriptedCall);
+  await runtime.run(written);
+  expect(writes).toHaveLength(2);
+});
+
+test('the first attempt of a write goes on when its copy fails', async () => {
+  const { runtime, writes, write } = await besideSilentMember();
+  const written = write();
+  await runtime.advance(200);
+  refuse(writes[1] as ScriptedCall);
+  await runtime.advance(1);
+  commit(writes[0] as ScriptedCall);
+  await expect(runtime.run(written)).resolves.toMatchObject({ revision: 1n });
+});
+
+test('a copied write stays unknown when a later attempt reaches no server', async () => {
+  const { runtime, client, writes, write } = await besideSilentMember();
+  const written = Promise.allSettled([write()]);
+  await runtime.advance(200);
+  for (const call of writes) call.end(14, { notProcessed: true });
+  await runtime.runUntil(() => writes.length === 3);
+  writes[2]?.end(14, { notProcessed: true });
+  await runtime.advance(1);
+  await client.close();
+  expect(await runtime.run(written)).toMatchObject([{ reason: { code: 'client-closed', outcome: 'unknown' } }]);
+});
+
+test('a revocation ends when its copy finds no lease, and cancels the first attempt', async () => {
+  const { runtime, client, writes } = await besideSilentMember();
+  const revoked = client.lease.revoke(7n);
+  await runtime.advance(200);
+  writes[1]?.end(5, { message: 'etcdserver: requested lease not found' });
+  await runtime.run(revoked);
+  expect(writes[0]?.isCancelled).toBe(true);
+});

@@ -211,6 +211,53 @@ describe('calls and tokens', () => {
     expect(scripted.server.logins).toHaveLength(6);
   });
 
+  test('only the first retry with a new token is sent without a pause', async () => {
+    const scripted = await authenticated();
+    scripted.server.takesNone = true;
+    scripted.server.loginMs = 0;
+    await rejection(scripted, scripted.client.put('k', 'v'));
+    const [first, second, third] = scripted.server.calls.map(({ at }) => at) as [number, number, number];
+    expect(second - first).toBe(0);
+    expect(third - second).toBeGreaterThanOrEqual(10);
+  });
+
+  test('a token that is rejected late does not discard the one that has replaced it', async () => {
+    const { runtime, script, client, server } = await authenticated();
+    script.onCall = () => {};
+    const slow = client.put('slow', '1');
+    await runtime.advance(10);
+    const { call } = script;
+    script.onCall = (next) => server.onCall(next);
+    server.revoke();
+    await runtime.run(client.put('quick', '1'));
+    call.end(invalidToken.code, invalidToken);
+    await runtime.run(slow);
+    expect(server.logins).toHaveLength(2);
+  });
+
+  test('a write whose response is lost after a new login is not sent a third time', async () => {
+    const scripted = await authenticated();
+    const { script, server } = scripted;
+    server.revoke();
+    script.onCall = (call) => (call.path.endsWith('/Put') && server.takes(call) ? call.end(14) : server.onCall(call));
+    expect(await rejection(scripted, scripted.client.put('k', 'v'))).toMatchObject({ code: 'unavailable', outcome: 'unknown' });
+    expect(script.calls.filter(({ path }) => path.endsWith('/Put'))).toHaveLength(2);
+  });
+
+  test('the hedge of a read carries the token, and its rejection does not end the read', async () => {
+    const { runtime, script, client } = await authenticated({ endpoints: 'a:1,b:2' });
+    await runtime.advance(10);
+    const reads: ScriptedCall[] = [];
+    script.onCall = (call) => void reads.push(call);
+    const read = client.list('k');
+    await runtime.runUntil(() => reads.length === 2);
+    expect(reads.map(({ options }) => options.metadata?.['token'])).toEqual(['t1', 't1']);
+    reads[1]?.end(invalidToken.code, invalidToken);
+    await runtime.advance(1);
+    reads[0]?.reply(RangeResponse.encode({ header: { revision: 7 }, count: 3 }));
+    expect((await runtime.run(read)).count).toBe(3);
+  });
+
   test('a call fails when the password is no longer valid, and the next call logs in again', async () => {
     const scripted = await authenticated();
     const states: string[] = [];
