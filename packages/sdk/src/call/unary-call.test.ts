@@ -1,5 +1,5 @@
 import { PutResponse, RangeResponse, StatusCode } from '@conclave/protocol';
-import { type ConnectOptions, isConclaveError, key, list, put } from '@conclave/sdk';
+import { type ConnectOptions, isConclaveError, key, list, type Middleware, put } from '@conclave/sdk';
 import { type ScriptedCall, type ScriptedClient, scriptedClient } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 
@@ -249,6 +249,28 @@ describe('the option signal', () => {
       },
     ]);
     expect((await scripted.runtime.run(scripted.client.put('k', 'v', { signal: controller.signal }))).revision).toBe(7n);
+  });
+
+  test('an abort from a middleware, while a write is being sent, cancels it with the outcome unknown', async () => {
+    const controller = new AbortController();
+    const abortAtAttempt: Middleware = (call, next) => {
+      call.onAttempt(() => controller.abort());
+      next();
+    };
+    const scripted = await answering([silence], { middleware: [abortAtAttempt] });
+    const error = await rejection(scripted, scripted.client.put('k', 'v', { signal: controller.signal }));
+    expect(error).toMatchObject({ code: 'cancelled', outcome: 'unknown' });
+    expect(scripted.script.call.isCancelled).toBe(true);
+  });
+
+  test('a write succeeds if its own response ends a watch whose subscriber aborts the signal', async () => {
+    const restored = PutResponse.encode({ header: { revision: 2 } });
+    const { runtime, client } = await answering([reply(written), reply(restored)]);
+    await runtime.run(client.put('k', 'v'));
+    const controller = new AbortController();
+    client.watch('k', { startRevision: 8 }).subscribe({ error: () => controller.abort() });
+    expect((await runtime.run(client.put('k', 'v', { signal: controller.signal }))).revision).toBe(2n);
+    expect(controller.signal.aborted).toBe(true);
   });
 
   test('a signal can be shared by many calls and watches', async () => {

@@ -55,6 +55,8 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
 
   #isSettled = false;
   #isCancelled = false;
+  /** Set from the start of an attempt until the decision to retry. Callbacks of the user run meanwhile, and may cancel the call. */
+  #isSending = false;
   #endpoint: Endpoint | undefined;
   #token: Token | undefined;
   /** Number of rejected tokens. */
@@ -178,7 +180,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   cancel(): void {
     if (this.#isSettled || this.#isCancelled) return;
     this.#isCancelled = true;
-    if (this.#call !== undefined) this.#call.cancel();
+    if (this.#isSending) this.#call?.cancel();
     else this.#fail(cancelled('the call', this.#signal));
   }
 
@@ -270,6 +272,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   }
 
   #send(endpoint: Endpoint): void {
+    this.#isSending = true;
     if (this.#endpoint !== undefined) this.#reportRetry(endpoint);
     this.#endpoint = endpoint;
     const { adaptiveTimeout, route } = this.#host.balancer;
@@ -287,6 +290,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
       if (this.#call === call) this.#onDone(endpoint, end, response);
     });
     this.#call = call;
+    if (this.#isCancelled) call.cancel();
   }
 
   onOverdue(): void {
@@ -436,12 +440,14 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
 
   /** Retries with another token. The first time without a pause, as the token has usually just expired. */
   #renew(end: CallEnd, endpoint: Endpoint): void {
+    this.#isSending = false;
     this.#host.authenticator?.refuse(this.#token as Token);
     if (this.#refusals++ === 0) this.#attempt(undefined);
     else this.#retry(end, endpoint);
   }
 
   #retry(end: CallEnd, endpoint: Endpoint): void {
+    this.#isSending = false;
     this.#failure = end;
     this.#lasting ??= new LastingFailure(this.#host.runtime, 'a call keeps failing');
     this.#lasting.fail(end.message);
@@ -464,6 +470,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
 
   /** Retries on another member, as this one lags behind. */
   #retryElsewhere(endpoint: Endpoint): void {
+    this.#isSending = false;
     this.#chain?.fail(0, 'the response was older than what this client has seen');
     if (this.#host.isClosed) {
       this.#fail(this.#host.closedError());
