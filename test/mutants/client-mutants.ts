@@ -7,8 +7,8 @@ export const clientMutants: readonly Mutant[] = [
     origin: 'jetcd #1444, etcd #14890: a retry applies a write twice',
     edits: [
       {
-        file: 'packages/sdk/src/call/unary-call.ts',
-        find: "return end.notProcessed || ((this.#procedure.isRepeatable || this.#isCopied || outcomeOf(end) === 'not-applied') && isTransient(end));",
+        file: 'packages/sdk/src/call/retries.ts',
+        find: "return end.notProcessed || ((procedure.isRepeatable || isCopied || outcomeOf(end) === 'not-applied') && isTransient(end));",
         replace: 'return end.notProcessed || isTransient(end);',
       },
     ],

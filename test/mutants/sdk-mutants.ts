@@ -20,7 +20,7 @@ export const sdkMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/sdk/src/lease/lease-keeper.ts',
-        find: 'for (const kept of this.#all()) if (!this.#refused.has(kept)) this.#renew(kept);',
+        find: "for (const kept of this.#all()) if (kept.state.name !== 'refused') this.#renew(kept);",
         replace: '',
       },
     ],
@@ -137,7 +137,7 @@ export const sdkMutants: readonly Mutant[] = [
   {
     name: 'sdk-copied-write-not-applied',
     origin: 'planted: a write counts as not applied while a copy of it may still arrive',
-    edits: [{ file: 'packages/sdk/src/call/unary-call.ts', find: '? withUnknownOutcome(last) :', replace: '? last :' }],
+    edits: [{ file: 'packages/sdk/src/call/unary-call.ts', find: "? withOutcome(last, 'unknown') :", replace: '? last :' }],
     finders: [{ file: 'packages/sdk/src/call/write-hedging.test.ts', test: 'of which a copy was sent' }],
   },
   {

@@ -184,7 +184,7 @@ class SnapshotCall {
       { metadata: this.#chain?.metadata(token.call) ?? token.call },
       {
         onMessage: (bytes) => {
-          endpoint.hear();
+          endpoint.liveness.hear();
           this.#onMessage(bytes);
         },
         onEnd: (end) => this.#onEnd(end, token),

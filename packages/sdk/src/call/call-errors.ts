@@ -17,18 +17,6 @@ export function behindWatch(): ConclaveError<'deadline-exceeded'> {
   return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
 }
 
-/** Returns the error of a write of which another copy may still be applied. */
-export function withUnknownOutcome(error: ConclaveError): ConclaveError {
-  if (error.outcome !== 'not-applied') return error;
-  const { code, message, details, grpcCode, cause } = error;
-  return new ConclaveError({ code, message, details, grpcCode, cause, outcome: 'unknown' });
-}
-
-export function stale(seen: number): ConclaveError<'stale'> {
-  const message = `no member answered in time that has reached revision ${seen}, which this client has seen`;
-  return new ConclaveError({ code: 'stale', message, outcome: 'not-applied' });
-}
-
 /** @param failure - how the last attempt ended, if there was one */
 export function unreachable(status: readonly EndpointStatus[], failure: CallEnd | undefined): ConclaveError<'unavailable'> {
   const last = failure === undefined || failure.message === '' ? '' : `; last failure: ${failure.message}`;

@@ -122,7 +122,7 @@ export class PersistentStream implements MovableStream {
 
   /** Called when a response is overdue. Pings the peer and keeps the stream open. */
   suspect(): void {
-    this.#endpoint?.suspect();
+    this.#endpoint?.liveness.ping();
   }
 
   /** Called when a response is overdue. Pings the peer and opens another stream. */
@@ -131,7 +131,7 @@ export class PersistentStream implements MovableStream {
     const endpoint = this.#endpoint;
     if (stream === undefined || endpoint === undefined) return;
     this.#forget(endpoint, false, broken('unavailable', 'a response was overdue'));
-    endpoint.suspect();
+    endpoint.liveness.ping();
     stream.cancel();
     this.#afterLoss(undefined);
   }
@@ -203,7 +203,7 @@ export class PersistentStream implements MovableStream {
     const stream: ClientStream = endpoint.connection.stream(this.#path, options, {
       onMessage: (bytes) => {
         if (this.#stream !== stream) return;
-        endpoint.hear();
+        endpoint.liveness.hear();
         this.#backoff.reset();
         this.#avoid = undefined;
         const refusals = this.#refusals;

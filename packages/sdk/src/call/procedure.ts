@@ -27,11 +27,11 @@ export interface Procedure<Request, Response, Context, Result> {
   /** Whether a repeat costs the server so much that a late answer to a ping must not end the call. Default: false. */
   readonly isCostly?: boolean;
   /** Sends the copy of a slow write as a call of its own, because it must differ from the request. */
-  readonly sendCopy?: (context: Context, endpoint: Endpoint) => void;
+  sendCopy?(context: Context, endpoint: Endpoint): void;
   /** Called just before each attempt. A procedure that has this is not hedged. */
-  readonly onSend?: (context: Context, endpoint: Endpoint) => void;
+  onSend?(context: Context, endpoint: Endpoint): void;
   /** Called when a failed attempt is to be repeated. Returns the least pause before that, in milliseconds. */
-  readonly onRetry?: (context: Context, end: CallEnd) => number;
+  onRetry?(context: Context, end: CallEnd): number;
   /** Converts the response to the result for the caller. */
   result(response: Response, context: Context): Result;
 }

@@ -18,7 +18,7 @@ const stepMsMin = timeoutMsMin / 4;
 const stepMsMax = 500;
 
 /** Request that waits for its answer. */
-export interface Awaited {
+export interface Timed {
   /** Bounds of its timeout, in milliseconds. Default: none. */
   readonly leastMs?: number;
   readonly mostMs?: number;
@@ -26,9 +26,9 @@ export interface Awaited {
   onOverdue?(): void;
 }
 
-/** Record of an {@link Awaited}. Only {@link AdaptiveTimeout} changes its fields. */
+/** Record of a {@link Timed}. Only {@link AdaptiveTimeout} changes its fields. */
 export interface Wait {
-  readonly awaited: Awaited;
+  readonly timed: Timed;
   readonly startedAt: number;
   /** Number of samples taken before the wait began. */
   readonly round: number;
@@ -74,10 +74,10 @@ export class AdaptiveTimeout {
   }
 
   /** Starts to time a request. Call `end` or `measure` afterwards. */
-  begin(awaited: Awaited = {}): Wait {
+  begin(timed: Timed = {}): Wait {
     // The timer outlives the wait, so that many short calls share one.
     if (this.#stepMs > stepMsMin) this.#startStep(stepMsMin);
-    const wait = { awaited, startedAt: this.now(), round: this.#round, overdueAt: undefined, position: this.#waits.length };
+    const wait = { timed, startedAt: this.now(), round: this.#round, overdueAt: undefined, position: this.#waits.length };
     this.#waits.push(wait);
     return wait;
   }
@@ -137,13 +137,13 @@ export class AdaptiveTimeout {
     // Long waits need less precision.
     const stepMs = Math.min(stepMsMax, Math.max(stepMsMin, Math.floor(youngestMs / timeoutFactor)));
     this.#startStep(this.#waits.length === 0 ? Number.POSITIVE_INFINITY : stepMs);
-    const isDue = ({ awaited: { leastMs = 0, mostMs = Number.POSITIVE_INFINITY }, startedAt, overdueAt }: Wait): boolean => {
+    const isDue = ({ timed: { leastMs = 0, mostMs = Number.POSITIVE_INFINITY }, startedAt, overdueAt }: Wait): boolean => {
       const ownMs = Math.min(mostMs, Math.max(leastMs, timeoutMs));
       return overdueAt === undefined ? now - startedAt >= ownMs : now - overdueAt > Math.max(reminderMs, ownMs);
     };
     for (const wait of this.#waits.filter(isDue)) {
       wait.overdueAt = now;
-      if (wait.position >= 0) wait.awaited.onOverdue?.();
+      if (wait.position >= 0) wait.timed.onOverdue?.();
     }
   }
 }

@@ -116,7 +116,7 @@ export class Balancer {
       onState: () => this.#onState(),
       onSuspicion: () => this.#select(),
       onPause: () => {
-        for (const endpoint of [...this.#endpoints, ...this.#retired]) endpoint.pingAfterPause();
+        for (const endpoint of [...this.#endpoints, ...this.#retired]) endpoint.liveness.pingAfterPause();
       },
       adaptiveTimeout: this.adaptiveTimeout,
       mayConnect: () => this.#mayConnect(),

@@ -49,12 +49,12 @@ export interface MovableStream {
  */
 export class Endpoint implements Peer {
   readonly address: string;
+  readonly liveness: Liveness;
   readonly #transport: Transport;
   readonly #runtime: Runtime;
   readonly #listener: EndpointListener;
   readonly #backoff: Backoff;
   readonly #breaker: Breaker;
-  readonly #liveness: Liveness;
   readonly #streams = new Set<MovableStream>();
   #connection: Connection;
   #unsubscribe: () => void = () => {};
@@ -87,7 +87,7 @@ export class Endpoint implements Peer {
     this.#backoff = new Backoff(runtime);
     const onProbe = (done: (health: Health) => void): void => listener.onProbe(this, done);
     this.#breaker = new Breaker(runtime, onProbe, (hasToggled) => (hasToggled ? this.#onBreaker() : listener.onSuspicion()));
-    this.#liveness = new Liveness(this, runtime, settings);
+    this.liveness = new Liveness(this, runtime, settings);
     this.#connection = this.#open();
   }
 
@@ -121,15 +121,10 @@ export class Endpoint implements Peer {
     return connectionNumber === this.#connectionNumber && this.state === 'ready';
   }
 
-  /** Whether the connection has been silent for so long that a firewall or load balancer may have forgotten it. */
-  get isDormant(): boolean {
-    return this.#liveness.isDormant;
-  }
-
   /** Pings the peer. Calls back when it has answered, or the connection is gone. */
   verify(done: () => void): void {
     this.#verifying.push(done);
-    this.#liveness.ping(true);
+    this.liveness.ping(true);
   }
 
   /** Why the last connection failed, or why the present one is not used. */
@@ -154,12 +149,12 @@ export class Endpoint implements Peer {
 
   /** Whether a ping is unanswered or the breaker is open. */
   get isSuspect(): boolean {
-    return this.#liveness.isPinging || this.#breaker.reason !== undefined;
+    return this.liveness.isPinging || this.#breaker.reason !== undefined;
   }
 
   /** Rank of how unhealthy the endpoint looks, from 0 to 3. Calls go to the endpoints with the lowest rank. */
   get suspicion(): number {
-    if (this.#liveness.isPinging) return 3;
+    if (this.liveness.isPinging) return 3;
     if (this.#breaker.reason !== undefined) return 2;
     return this.#breaker.isDeprioritised ? 1 : 0;
   }
@@ -171,13 +166,13 @@ export class Endpoint implements Peer {
 
   /** Registers a call or stream. @param isCostly - a repeat would cost the server much */
   begin(isAwaited: boolean, isCostly = false): void {
-    this.#liveness.begin(isAwaited, isCostly);
+    this.liveness.begin(isAwaited, isCostly);
   }
 
   /** Unregisters a call or stream, once for each `begin`. @param heard - the peer has sent something */
   end(wasAwaited: boolean, heard: boolean, isCostly = false): void {
-    this.#liveness.end(wasAwaited, heard, isCostly);
-    if (this.#isRetired && this.#liveness.isIdle) this.close();
+    this.liveness.end(wasAwaited, heard, isCostly);
+    if (this.#isRetired && this.liveness.isIdle) this.close();
   }
 
   get streamCount(): number {
@@ -216,33 +211,14 @@ export class Endpoint implements Peer {
     if (this.state === 'ready' && !this.#isClosed) this.#breaker.open(why);
   }
 
-  /** Called when the peer has sent something. */
-  hear(): void {
-    this.#liveness.hear();
-  }
-
-  /** Called when a message is overdue. Sends a ping, as soon as the server tolerates one. */
-  suspect(): void {
-    this.#liveness.ping();
-  }
-
   /** Called when a renewal is overdue. With one address, only another connection can reach another member. */
   seekOtherMember(): void {
     if (this.hasChoice) this.deprioritise();
-    else if (this.#redial === undefined) this.#liveness.pingAhead(() => this.#startRedial());
-  }
-
-  /** Pings the client's connections if the process was just paused. Timers alone notice a sleep of the machine seconds later. */
-  noticePause(): void {
-    this.#liveness.noticePause();
+    else if (this.#redial === undefined) this.liveness.pingAhead(() => this.#startRedial());
   }
 
   onPause(): void {
     this.#listener.onPause();
-  }
-
-  pingAfterPause(): void {
-    this.#liveness.pingAfterPause();
   }
 
   onHeard(): void {
@@ -268,7 +244,7 @@ export class Endpoint implements Peer {
   /** Called when no new calls come. Closes after the last call or stream, or when the connection ends. */
   retire(): void {
     this.#isRetired = true;
-    if (this.#liveness.isIdle || this.state !== 'ready') this.close();
+    if (this.liveness.isIdle || this.state !== 'ready') this.close();
   }
 
   close(): void {
@@ -276,7 +252,7 @@ export class Endpoint implements Peer {
     this.#isClosed = true;
     this.#unsubscribe();
     this.#breaker.reset();
-    this.#liveness.close();
+    this.liveness.close();
     this.#endRedial();
     this.#retryTimer?.cancel();
     this.#endAttempt();
@@ -305,7 +281,7 @@ export class Endpoint implements Peer {
         this.#redial = undefined;
         this.#standby?.close();
         this.#standby = connection;
-        if (connection !== undefined && (this.state !== 'ready' || !this.#liveness.isAwaiting)) this.#adopt(connection);
+        if (connection !== undefined && (this.state !== 'ready' || !this.liveness.isAwaiting)) this.#adopt(connection);
       },
     });
   }
@@ -342,7 +318,7 @@ export class Endpoint implements Peer {
       this.#connectionNumber++;
       this.#connectMs = connectMs ?? attemptMs;
       this.#backoff.reset();
-      this.#liveness.renew();
+      this.liveness.renew();
       this.#failure = undefined;
       this.#isUnreachable = false;
       this.#isAttempt = false;
@@ -365,7 +341,7 @@ export class Endpoint implements Peer {
   }
 
   #pingLess(): void {
-    const intervalMs = this.#liveness.slowDown();
+    const intervalMs = this.liveness.slowDown();
     const message =
       'the server ended the connection with too_many_pings; pinging half as often. Raise keepaliveMs above its --grpc-keepalive-min-time';
     this.#runtime.log.warn({ endpoint: this.address, intervalMs }, message);
@@ -413,7 +389,7 @@ export class Endpoint implements Peer {
     this.#listener.onChange(this.address, 'failed', why);
     this.#unsubscribe();
     this.#endAttempt();
-    this.#liveness.forget();
+    this.liveness.endPing();
     this.#connection = this.#open();
     // Before the old calls end: otherwise they would be retried on this endpoint.
     this.#listener.onState();

@@ -1,8 +1,9 @@
-import { Overdue, type Runtime, type Transport, timerMaxMs } from '@conclave/wire';
+import { type Call, Overdue, type Runtime, type Transport, timerMaxMs } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
 import { HedgeBudget } from '../call/hedge-budget.ts';
 import { callMember, type OnMemberResponse } from '../call/member-call.ts';
 import type { Middleware } from '../call/middleware.ts';
+import { Outgoing } from '../call/outgoing.ts';
 import type { CallHost, Closable, CopyOptions, Procedure } from '../call/procedure.ts';
 import { StartingWatches } from '../call/starting-watches.ts';
 import { UnaryCall } from '../call/unary-call.ts';
@@ -122,8 +123,8 @@ export class Engine implements CallHost {
     options: CopyOptions | undefined,
     resolve: (result: Result) => void,
     reject: (error: ConclaveError) => void,
-  ): UnaryCall<Request, Response, Context, Result> {
-    const call = new UnaryCall(this, procedure, request, context, options, resolve, reject);
+  ): Call {
+    const call = new UnaryCall(new Outgoing(this, procedure, request, context, options), resolve, reject);
     call.start();
     return call;
   }

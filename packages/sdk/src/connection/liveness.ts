@@ -52,37 +52,43 @@ export interface Peer {
   onPong(isAlive: boolean): void;
 }
 
+/** The ticks that measure silence. They start with a call or stream, and stop at the first tick that finds none open. */
+interface Ticking {
+  readonly timer: Timer;
+  readonly periodMs: number;
+  /** Instant on `runtime.boot()`. */
+  dueAt: number;
+  /** Silence that the ticks have counted. Undefined if the peer has sent something, or a call has begun, since the last tick. */
+  silentMs: number | undefined;
+}
+
+/** The latest ping. It is `resting` when it has ended, and the peer has sent nothing since: the next one must then keep its distance. */
+type Ping =
+  | { readonly name: 'free' }
+  | { readonly name: 'pending'; readonly sentAt: number; hasHeard: boolean }
+  | { readonly name: 'resting'; readonly sentAt: number };
+
+const free: Ping = { name: 'free' };
+
 /** Pings the peer when it sends nothing while calls or streams are open. */
 export class Liveness {
   readonly #peer: Peer;
   readonly #runtime: Runtime;
   readonly #settings: KeepaliveSettings;
-  /** Number of open calls that would be expensive for the server to repeat. */
-  #costly = 0;
-  /** Open calls and streams. */
-  #inFlight = 0;
-  /** Open calls that wait for a response. */
-  #awaiting = 0;
-  /** Whether the peer has sent something, or a call has begun, since the last tick. */
-  #isActive = false;
+  /** Numbers of open calls and streams: all, those that wait for a response, and those that are expensive for the server to repeat. */
+  readonly #open = { all: 0, awaiting: 0, costly: 0 };
+  #ticking: Ticking | undefined;
+  #ping: Ping = free;
   #heardAt = 0;
+  /** When the first unanswered call ended since the peer last sent something. */
+  #unansweredAt: number | undefined;
   /** When the connection last stopped being idle, as far as the ticks have noticed. */
   #usedSince = 0;
   /** Data that is read before this time does not replace the answer to a ping. */
   #backlogEndsAt = Number.NEGATIVE_INFINITY;
+  #pingedAheadAt = Number.NEGATIVE_INFINITY;
   /** Factor for the time between pings, raised when the server objects to them. */
   #slowdown = 1;
-  /** When the first unanswered call ended since the peer last sent something. */
-  #unansweredAt: number | undefined;
-  #silentMs = 0;
-  #tickTimer: Timer | undefined;
-  #tickMs = 0;
-  /** Instant on `runtime.boot()`. */
-  #tickDueAt = 0;
-  #isPinging = false;
-  #pingedAheadAt = Number.NEGATIVE_INFINITY;
-  #lastPingAt = Number.NEGATIVE_INFINITY;
-  #heardSincePing = true;
 
   constructor(peer: Peer, runtime: Runtime, settings: KeepaliveSettings) {
     this.#peer = peer;
@@ -92,19 +98,20 @@ export class Liveness {
 
   /** Whether no call or stream is open. */
   get isIdle(): boolean {
-    return this.#inFlight === 0;
+    return this.#open.all === 0;
   }
 
   /** Whether a call waits for its response. */
   get isAwaiting(): boolean {
-    return this.#awaiting > 0;
+    return this.#open.awaiting > 0;
   }
 
   /** Whether a ping is unanswered. */
   get isPinging(): boolean {
-    return this.#isPinging;
+    return this.#ping.name === 'pending';
   }
 
+  /** Whether the connection has been silent for so long that a firewall or load balancer may have forgotten it. */
   get isDormant(): boolean {
     return this.#runtime.monotonic() - this.#heardAt > dormantMs;
   }
@@ -117,68 +124,62 @@ export class Liveness {
 
   /** Registers a call or stream. */
   begin(isAwaited: boolean, isCostly: boolean): void {
-    if (isCostly) this.#costly++;
-    if (this.#inFlight++ === 0) this.#isActive = true;
-    if (this.#tickTimer === undefined) this.#usedSince = this.#runtime.monotonic();
-    if (!isAwaited) {
-      if (this.#tickTimer === undefined) this.#setTick();
-      return;
-    }
-    this.#awaiting++;
+    const ticking = this.#ticking;
+    if (isCostly) this.#open.costly++;
+    if (isAwaited) this.#open.awaiting++;
+    if (this.#open.all++ === 0 && ticking !== undefined) ticking.silentMs = undefined;
+    if (ticking === undefined) this.#usedSince = this.#runtime.monotonic();
     // The timer outlives the call, so that many short calls share one.
-    if (this.#tickTimer === undefined || this.#tickMs > awaitingTickMs) {
-      this.#isActive = true;
-      this.#setTick();
-    }
+    if (ticking === undefined || (isAwaited && ticking.periodMs > awaitingTickMs)) this.#setTick(undefined);
     // Calls with deadlines shorter than the silence would never trigger a ping from the timer.
-    if (this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= unansweredSilenceMs) this.ping();
+    if (isAwaited && this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= unansweredSilenceMs) this.ping();
   }
 
   end(wasAwaited: boolean, heard: boolean, isCostly: boolean): void {
-    if (isCostly) this.#costly--;
-    this.#inFlight--;
-    if (wasAwaited) this.#awaiting--;
+    if (isCostly) this.#open.costly--;
+    if (wasAwaited) this.#open.awaiting--;
+    this.#open.all--;
     if (heard) this.hear();
     else if (wasAwaited) this.#unansweredAt ??= this.#runtime.monotonic();
   }
 
   /** Called when the peer has sent something. */
   hear(): void {
-    this.#isActive = true;
-    this.#heardSincePing = true;
-    this.#peer.onHeard();
-    this.#heardAt = this.#runtime.monotonic();
-    this.#unansweredAt = undefined;
+    if (this.#ticking !== undefined) this.#ticking.silentMs = undefined;
+    if (this.#ping.name === 'pending') this.#ping.hasHeard = true;
+    else this.#ping = free;
+    this.renew();
   }
 
   /** Called when the connection is ready, or a ping was answered. */
   renew(): void {
     this.#peer.onHeard();
     this.#heardAt = this.#runtime.monotonic();
-    this.#silentMs = 0;
     this.#unansweredAt = undefined;
+    if (this.#ticking?.silentMs !== undefined) this.#ticking.silentMs = 0;
   }
 
-  /** Forgets the ping of a connection that is replaced. */
-  forget(): void {
-    this.#isPinging = false;
+  /** Stops waiting for the answer to a ping, as when its connection is replaced. */
+  endPing(): void {
+    const ping = this.#ping;
+    if (ping.name === 'pending') this.#ping = ping.hasHeard ? free : { name: 'resting', sentAt: ping.sentAt };
   }
 
   close(): void {
-    this.#tickTimer?.cancel();
+    this.#ticking?.timer.cancel();
   }
 
-  /** Calls `onPause` of the peer if the next tick is long overdue, which shows that the process was paused. */
+  /** Calls `onPause` if the next tick is long overdue. After a sleep of the machine, the tick itself would show that seconds later. */
   noticePause(): void {
-    if (this.#tickTimer === undefined) return;
+    if (this.#ticking === undefined) return;
     const now = this.#runtime.boot();
-    if (now - this.#tickDueAt < pauseMsMin) return;
-    this.#tickDueAt = now;
+    if (now - this.#ticking.dueAt < pauseMsMin) return;
+    this.#ticking.dueAt = now;
     this.#peer.onPause();
   }
 
   pingAfterPause(): void {
-    this.#tickDueAt = this.#runtime.boot() + this.#tickMs;
+    if (this.#ticking !== undefined) this.#ticking.dueAt = this.#runtime.boot() + this.#ticking.periodMs;
     this.#usedSince = this.#runtime.monotonic();
     this.#backlogEndsAt = this.#usedSince + backlogMs;
     this.ping(true);
@@ -186,20 +187,27 @@ export class Liveness {
 
   /** Sends a ping, unless one is unanswered or the server would not tolerate it yet. An urgent one does not wait for that. */
   ping(isUrgent = false): void {
-    if (this.#isPinging || this.#peer.isClosed || this.#peer.state !== 'ready') return;
+    if (this.isPinging || this.#peer.isClosed || this.#peer.state !== 'ready') return;
     const now = this.#runtime.monotonic();
-    if (!isUrgent && !this.#heardSincePing && now - this.#lastPingAt < pingFloorMs * this.#slowdown) return;
-    this.#isPinging = true;
-    this.#lastPingAt = now;
-    this.#heardSincePing = false;
+    if (!isUrgent && this.#ping.name === 'resting' && now - this.#ping.sentAt < pingFloorMs * this.#slowdown) return;
+    const ping: Ping = { name: 'pending', sentAt: now, hasHeard: false };
     const pinged = this.#peer.connection;
+    this.#ping = ping;
     this.#peer.onPing();
-    pinged.ping(this.#timeoutMs(now), (isAnswered) => this.#onPong(pinged, isAnswered));
+    pinged.ping(this.#timeoutMs(now), (isAnswered) => {
+      // The connection was replaced before the reply.
+      if (pinged !== this.#peer.connection || this.#peer.isClosed) return;
+      this.endPing();
+      // A busy server may answer other calls first.
+      const isAlive = isAnswered || (ping.hasHeard && this.#heardAt >= this.#backlogEndsAt);
+      if (isAlive) this.renew();
+      this.#peer.onPong(isAlive);
+    });
   }
 
   /** Sends a ping whose timeout does not drop the connection, at most once per period of silence. Calls back if it times out. */
   pingAhead(onSilent: () => void): void {
-    if (this.#isPinging || this.#pingedAheadAt >= this.#heardAt || this.#peer.state !== 'ready') return;
+    if (this.isPinging || this.#pingedAheadAt >= this.#heardAt || this.#peer.state !== 'ready') return;
     const now = this.#runtime.monotonic();
     const pinged = this.#peer.connection;
     this.#pingedAheadAt = now;
@@ -209,7 +217,7 @@ export class Liveness {
   }
 
   #timeoutMs(now: number): number {
-    return Math.max(this.#costly > 0 ? costlyCallPingMs : this.#timeoutFloorMs(now), this.#settings.keepaliveTimeoutMs);
+    return Math.max(this.#open.costly > 0 ? costlyCallPingMs : this.#timeoutFloorMs(now), this.#settings.keepaliveTimeoutMs);
   }
 
   /** Returns the minimum timeout of a ping. It grows while the store is slow, because a fleet that reconnected would add to the load. */
@@ -222,38 +230,24 @@ export class Liveness {
     return Math.ceil(timeoutMs - (now - Math.max(this.#heardAt, this.#usedSince)));
   }
 
-  #onPong(pinged: Connection, isAnswered: boolean): void {
-    // The connection was replaced before the reply.
-    if (pinged !== this.#peer.connection || this.#peer.isClosed) return;
-    this.#isPinging = false;
-    // A busy server may answer other calls first.
-    const isAlive = isAnswered || (this.#heardSincePing && this.#heardAt >= this.#backlogEndsAt);
-    if (isAlive) this.renew();
-    this.#peer.onPong(isAlive);
-  }
-
   /** Sets the next tick: after 0.5 s while responses are pending, less often while only streams are open. */
-  #setTick(): void {
+  #setTick(silentMs: number | undefined): void {
     this.noticePause();
-    this.#tickTimer?.cancel();
-    this.#tickMs = this.#awaiting > 0 ? awaitingTickMs : this.#settings.keepaliveMs / 2;
-    this.#tickDueAt = this.#runtime.boot() + this.#tickMs;
-    this.#tickTimer = this.#runtime.timer(this.#tickMs, () => this.#tick(), { background: true });
+    this.#ticking?.timer.cancel();
+    const periodMs = this.isAwaiting ? awaitingTickMs : this.#settings.keepaliveMs / 2;
+    const timer = this.#runtime.timer(periodMs, () => this.#tick(ticking), { background: true });
+    const ticking = { timer, periodMs, dueAt: this.#runtime.boot() + periodMs, silentMs };
+    this.#ticking = ticking;
   }
 
-  #tick(): void {
-    if (this.#inFlight > 0) this.noticePause();
-    this.#tickTimer = undefined;
+  #tick(last: Ticking): void {
     // An idle connection is not pinged: silence is normal there, and servers disconnect clients that ping it.
-    if (this.#inFlight === 0) return;
-    const elapsedMs = this.#tickMs;
-    this.#setTick();
-    if (this.#isActive) {
-      this.#isActive = false;
-      this.#silentMs = 0;
+    if (this.isIdle) {
+      this.#ticking = undefined;
       return;
     }
-    this.#silentMs += elapsedMs;
-    if (this.#silentMs >= (this.#awaiting > 0 ? awaitingSilenceMs : this.#settings.keepaliveMs * this.#slowdown)) this.ping();
+    const silentMs = last.silentMs === undefined ? 0 : last.silentMs + last.periodMs;
+    this.#setTick(silentMs);
+    if (silentMs >= (this.isAwaiting ? awaitingSilenceMs : this.#settings.keepaliveMs * this.#slowdown)) this.ping();
   }
 }

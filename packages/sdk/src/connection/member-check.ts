@@ -1,4 +1,4 @@
-import type { Awaited, Wait } from './adaptive-timeout.ts';
+import type { Timed, Wait } from './adaptive-timeout.ts';
 import type { Balancer } from './balancer.ts';
 import type { Endpoint } from './endpoint.ts';
 
@@ -9,7 +9,7 @@ interface CheckOwner {
   /** Whether the check continues after a reference has failed to answer, as during an election. */
   readonly isPersistent: boolean;
   /** Returns the bounds of the pause before a reference is asked. */
-  pause(isFirst: boolean): Pick<Awaited, 'leastMs' | 'mostMs'>;
+  pause(isFirst: boolean): Pick<Timed, 'leastMs' | 'mostMs'>;
   /** Sends a linearizable read to the checked member or to a reference. */
   read(endpoint: Endpoint, isFirst: boolean, done: (isAnswered: boolean) => void): void;
   onBehind(reference: Endpoint): void;

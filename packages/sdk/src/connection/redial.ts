@@ -5,7 +5,7 @@ const leastMs = 100;
 /** Mean pause after an attempt. A server that resumes then finds only a part of its clients in a handshake. */
 const pauseMs = 250;
 /** Number of attempts that fit into the time that a lease with the default TTL has left. */
-const attemptsMax = 8;
+export const attemptsMax = 8;
 
 interface RedialOptions {
   /** Duration of the last handshake. */

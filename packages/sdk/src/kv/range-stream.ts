@@ -79,7 +79,7 @@ export class RangeStream {
       { metadata: this.#chain?.metadata(metadata) ?? metadata },
       {
         onMessage: (bytes) => {
-          endpoint.hear();
+          endpoint.liveness.hear();
           this.#onMessage(bytes);
         },
         onEnd: (end) => {

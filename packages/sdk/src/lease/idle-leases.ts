@@ -1,7 +1,7 @@
 import type { Timer } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
-import type { Lease } from './lease.ts';
-import { intervalMsOf, type LeaseKeeper } from './lease-keeper.ts';
+import { intervalMsOf, type Lease } from './lease.ts';
+import type { LeaseKeeper } from './lease-keeper.ts';
 import { wasNamed } from './named-leases.ts';
 import { repeatPart } from './renewal-stream.ts';
 

@@ -52,6 +52,11 @@ export function marginMs(ttlSeconds: number): number {
   return Math.min(1_000, ttlSeconds * 1_000 * 0.05 + 50);
 }
 
+/** Returns the time between two renewals of a lease. */
+export function intervalMsOf({ ttlSeconds }: { readonly ttlSeconds: number }): number {
+  return Math.min(longTimerMs, (ttlSeconds * 1_000) / 3);
+}
+
 /**
  * Lease that is renewed until it is revoked or lost, or the client closes. With `keepAlive: false`, only {@link Lease.renew} renews it.
  *

@@ -4,8 +4,7 @@ import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { onAbort } from '../timing/abort.ts';
-import type { Lease } from './lease.ts';
-import { intervalMsOf } from './lease-keeper.ts';
+import { intervalMsOf, type Lease } from './lease.ts';
 import { RenewalStream } from './renewal-stream.ts';
 
 /**

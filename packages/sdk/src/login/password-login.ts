@@ -1,5 +1,6 @@
 import { Auth, type AuthenticateRequest, type AuthenticateResponse, type Init } from '@conclave/protocol';
 import type { CallEnd, Timer } from '@conclave/wire';
+import { Outgoing } from '../call/outgoing.ts';
 import { type CallHost, type Procedure, procedure } from '../call/procedure.ts';
 import { UnaryCall } from '../call/unary-call.ts';
 import { silentMs, waitMsMax } from '../connection/adaptive-timeout.ts';
@@ -44,7 +45,7 @@ const authenticate: Procedure<Init<AuthenticateRequest>, AuthenticateResponse, P
  */
 export class PasswordLogin implements PendingLogin {
   readonly #host: CallHost;
-  readonly #call: UnaryCall<Init<AuthenticateRequest>, AuthenticateResponse, PasswordLogin, string>;
+  readonly #call: UnaryCall<string>;
   /** The attempt in flight, compared by identity. */
   #attempt: { readonly endpoint: Endpoint; isServed: boolean } | undefined;
   #timer: Timer | undefined;
@@ -74,15 +75,8 @@ export class PasswordLogin implements PendingLogin {
       reject(error);
     };
     // The calls that wait for the token have their own deadlines.
-    this.#call = new UnaryCall(
-      host,
-      authenticate,
-      request,
-      this as PasswordLogin,
-      { deadlineMs: Number.POSITIVE_INFINITY },
-      onToken,
-      onError,
-    );
+    const options = { deadlineMs: Number.POSITIVE_INFINITY };
+    this.#call = new UnaryCall(new Outgoing(host, authenticate, request, this as PasswordLogin, options), onToken, onError);
   }
 
   get isUnderWay(): boolean {

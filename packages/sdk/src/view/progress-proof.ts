@@ -1,6 +1,6 @@
-import { type Init, KV, type TxnRequest, type TxnResponse } from '@conclave/protocol';
+import { KV } from '@conclave/protocol';
+import type { Call } from '@conclave/wire';
 import { procedure } from '../call/procedure.ts';
-import type { UnaryCall } from '../call/unary-call.ts';
 import type { Engine } from '../connection/engine.ts';
 import { headerOf } from '../kv/result.ts';
 import type { ViewPart } from './view-part.ts';
@@ -12,12 +12,7 @@ import type { ViewPart } from './view-part.ts';
  *
  * Unlike a progress notification, this makes the server scan the ranges.
  */
-export function lookForChanges(
-  engine: Engine,
-  parts: readonly ViewPart[],
-  done: (revision: number) => void,
-  failed: () => void,
-): UnaryCall<Init<TxnRequest>, TxnResponse, undefined, TxnResponse> {
+export function lookForChanges(engine: Engine, parts: readonly ViewPart[], done: (revision: number) => void, failed: () => void): Call {
   const asked = parts.map((part) => ({ part, through: part.through, count: part.count }));
   const success = asked.map(({ part: { range }, through }) => ({
     requestRange: { ...range, minModRevision: through + 1, limit: 1, keysOnly: true },

@@ -133,7 +133,7 @@ export class ViewFollower {
   checkAge(): void {
     if (this.#stale !== undefined || this.#isClosed || this.#ageMs <= this.#staleAfterMs) return;
     this.#setStale('silent');
-    this.#stream?.endpoint?.noticePause();
+    this.#stream?.endpoint?.liveness.noticePause();
     if (this.#stream !== undefined) this.#probe.hurry(this.#stream);
   }
 

@@ -146,7 +146,7 @@ export class QuorumProbe {
       for (const stream of [...this.#streams]) {
         const { endpoint } = stream;
         if (endpoint === undefined) continue;
-        endpoint.noticePause();
+        endpoint.liveness.noticePause();
         // Plain watches need a probe only if it can move them: to another endpoint, or by a GOAWAY from a member that sheds its clients.
         if (stream.needsProofs || stream.wasTurnedAway || this.#engine.balancer.hasOther(endpoint)) this.ask(stream, true);
       }

@@ -1,6 +1,6 @@
-import type { Event, Init, RangeRequest, RangeResponse } from '@conclave/protocol';
+import type { Event, Init, RangeRequest } from '@conclave/protocol';
+import type { Call } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
-import type { UnaryCall } from '../call/unary-call.ts';
 import type { Engine } from '../connection/engine.ts';
 import type { StoreChange } from '../connection/restore-detector.ts';
 import { type ConclaveError, cancelled, isConclaveError } from '../errors/conclave-error.ts';
@@ -139,7 +139,7 @@ class Subscription implements WatchHandle, WatchSink {
   readonly #spec: WatchSpec;
   readonly #sink: HubSink;
   readonly #relist: Relist | undefined;
-  #read: UnaryCall<Init<RangeRequest>, RangeResponse, undefined, number> | undefined;
+  #read: Call | undefined;
   /** Set while the watch finds out which revision "now" is. */
   #releaseWrites: (() => void) | undefined;
   #watcher: Watcher | undefined;
