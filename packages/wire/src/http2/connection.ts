@@ -21,8 +21,6 @@ import { SendPacer } from './send-pacer.ts';
 
 /** Output buffer size from which on streams keep further data in their own queues. */
 const outputBytesMax = 1024 * 1024;
-/** Stream window of our clients up to 0.5.0. They announce no private setting, but need pacing to keep their leases on a slow link. */
-const oldClientWindow = 256 * 1024;
 /** Limit for responses to pings and settings that a peer does not read. */
 const unreadAnswersMax = 4 * 1024 * 1024;
 /** Limit for the data of calls that are not served yet. Above it, flow control stops the whole connection. */
@@ -65,7 +63,7 @@ export interface ConnectionSettings {
   readonly connectionWindow: number;
   /** Silence after a burst of data from which the used window is returned, in milliseconds. Default: it waits for more data. */
   readonly burstEndMs?: number;
-  /** Limits the data in transit to any peer. Default: only to our own client. */
+  /** Limits the data in transit to any peer. Default: only to one that announces {@link Setting.ACKNOWLEDGES_EACH}. */
   readonly pacesEveryPeer?: boolean;
   /** Limit for an encoded header block. */
   readonly headerBytesMax: number;
@@ -168,8 +166,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
 
   /** Counts a DATA frame that has just been written. */
   countBulk(bytes: number): void {
-    const isConclave = this.acknowledgesEach || this.#peerStreamWindow === oldClientWindow;
-    if (isConclave || this.#settings.pacesEveryPeer === true) this.#pacer.add(bytes);
+    if (this.acknowledgesEach || this.#settings.pacesEveryPeer === true) this.#pacer.add(bytes);
   }
 
   get peerStreamWindow(): number {

@@ -26,8 +26,6 @@ interface Link {
   readonly delayMs: number;
   /** Makes both sides look like another implementation of HTTP/2. */
   readonly isForeign?: boolean;
-  /** Makes both sides look like those of 0.5.0. */
-  readonly isOld?: boolean;
   /** Creates the script of each side. It applies after the handshake. */
   readonly script?: () => Script;
 }
@@ -47,11 +45,6 @@ function hidePromise(settings: Buffer): void {
     if (settings.readUInt16BE(at) === Setting.ACKNOWLEDGES_EACH) settings.writeUInt16BE(0xffff, at);
 }
 
-function narrowWindow(settings: Buffer): void {
-  for (let at = frameHeaderLength; at < settings.length; at += 6)
-    if (settings.readUInt16BE(at) === Setting.INITIAL_WINDOW_SIZE) settings.writeUInt32BE(settings.readUInt32BE(at + 2) - 1, at + 2);
-}
-
 /** Connects a client and a server by a link whose buffers have no limit. */
 async function linked(link: Link) {
   const runtime = new HandDrivenRuntime();
@@ -64,8 +57,7 @@ async function linked(link: Link) {
     return (): void => {
       const now = runtime.monotonic();
       for (const frame of framesOf(from.takeWritten())) {
-        if ((link.isForeign || link.isOld) && frame[3] === FrameType.SETTINGS) hidePromise(frame);
-        if (link.isForeign && frame[3] === FrameType.SETTINGS) narrowWindow(frame);
+        if (link.isForeign && frame[3] === FrameType.SETTINGS) hidePromise(frame);
         const heldMs = isConnected && script !== undefined ? script(frame, now) : 0;
         if (heldMs === undefined) continue;
         freeAt = Math.max(freeAt, now) + frame.length / link.bytesPerMs;
@@ -127,7 +119,6 @@ const withholdingPingsToo: Script = (frame) => (isAckOf(FrameType.SETTINGS, fram
 
 describe.for([
   { name: 'gets from our server', way: 'get', firstFarMs: 800 },
-  { name: 'gets of a client of 0.5.0', way: 'get', firstFarMs: 1_200, isOld: true },
   { name: 'puts to our server', way: 'put', firstFarMs: 800 },
   { name: 'puts to a server that merges acknowledgements', way: 'put', firstFarMs: 1_200, isForeign: true, script: merging },
 ])('large $name', ({ way, firstFarMs, ...peer }) => {
