@@ -1,7 +1,8 @@
 // The main entry of rxjs would add two thirds to the CPU time of a process that loads the SDK. deep-imports.test.ts guards the paths.
 import { Observable } from 'rxjs/internal/Observable';
 import { EventQueue, type QueueBounds, type Source } from '../watch/event-queue.ts';
-import { type MappedSource, mappedSource } from './mapped-source.ts';
+import { mappedSource } from './mapped-source.ts';
+import { Outlet, type PauseBuffer } from './pause-buffer.ts';
 
 /**
  * Source of a {@link Feed}. It can be cancelled, and paused while a loop is slow.
@@ -134,12 +135,10 @@ export class MappedFeed<T, U> extends Feed<U> {
   readonly #source: Feed<T>;
   readonly #map: (value: T) => U | Promise<U>;
 
-  /** @internal */
-  constructor(source: Feed<T>, map: (value: T) => U | Promise<U>) {
-    super(
-      mappedSource((sink) => source.draw(sink), map),
-      { countMax: Number.POSITIVE_INFINITY },
-    );
+  /** @internal @param buffer - holds the mapped values while the source is paused */
+  constructor(source: Feed<T>, map: (value: T) => U | Promise<U>, buffer?: PauseBuffer) {
+    const open = mappedSource((sink: FeedSink<T>) => source.draw(sink), map);
+    super(buffer === undefined ? open : (sink) => new Outlet(buffer, sink, open), { countMax: Number.POSITIVE_INFINITY });
     this.#source = source;
     this.#map = map;
   }
@@ -161,11 +160,6 @@ export class MappedFeed<T, U> extends Feed<U> {
       }
     };
     return { next, return: end };
-  }
-
-  /** Resolves when subscribers have received all values that have arrived so far. */
-  protected async told(): Promise<void> {
-    await Promise.all((this.sources as readonly MappedSource[]).map((source) => source.told()));
   }
 
   override close(): void {

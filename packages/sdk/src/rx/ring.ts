@@ -6,6 +6,7 @@ import { type Emission, overflowOf } from '../watch/overflow.ts';
 import type { WatchHub } from '../watch/watch-hub.ts';
 import type { WatchOptions } from '../watch/watch-options.ts';
 import { Feed, type FeedSink, type FeedSource } from './feed.ts';
+import { PauseBuffer } from './pause-buffer.ts';
 import { sizeOf, Watch, type WatchPlan } from './watch.ts';
 
 const bufferedEventsDefault = 1_000;
@@ -36,8 +37,7 @@ export function watchFeed(hub: WatchHub, prefix: KeyPrefix, target: Target, opti
     startRevision: startRevision === undefined ? undefined : toCounter(startRevision, 'startRevision') || undefined,
     isRelisted: onCompacted === 'relist',
     notifyCreated: options.notifyCreated ?? false,
-    signal: options.signal,
-    isHeld: false,
+    buffer: new PauseBuffer(hub.engine, options.signal),
   };
   return new Watch<Emission>(plan, isPlain ? plainBounds : { countMax, bytesMax, sizeOf, overflow: overflowOf(overflow) });
 }

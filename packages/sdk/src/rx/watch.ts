@@ -1,10 +1,9 @@
 import type { Event } from '@conclave/protocol';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
-import { type ConclaveError, cancelled, invalidArgument } from '../errors/conclave-error.ts';
+import { type ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
-import { onAbort } from '../timing/abort.ts';
 import { pause } from '../timing/wait-until.ts';
 import type { QueueBounds, Source } from '../watch/event-queue.ts';
 import type { Emission } from '../watch/overflow.ts';
@@ -14,6 +13,7 @@ import { toWatchEvent, WatchEvent, type WatchResync } from '../watch/watch-event
 import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';
 import type { WatchSink, WatchSpec } from '../watch/watcher.ts';
 import { Feed, type FeedSink } from './feed.ts';
+import { Outlet, type PauseBuffer } from './pause-buffer.ts';
 
 /** Parameters of a watch, shared by its subscriptions. Kept small, as there may be many watches. */
 export interface WatchPlan {
@@ -25,23 +25,20 @@ export interface WatchPlan {
   /** Whether to read the keys again when history was compacted. */
   readonly isRelisted: boolean;
   readonly notifyCreated: boolean;
-  readonly signal: AbortSignal | undefined;
-  /** Whether the user has paused the watch. */
-  isHeld: boolean;
+  readonly buffer: PauseBuffer;
 }
 
 /**
  * Changes of a key or a range: an rxjs Observable that also supports `for await`. Created by `client.watch`.
  *
- * Each subscription and each loop is a separate watch on the server. A slow loop pauses the server, or follows the option
- * `overflow`. Subscribers are called as events arrive, as Observables have no backpressure. To do slow work, pause the watch
- * until it is done.
+ * Each subscription and each loop is a separate watch on the server. For slow work, use a loop: it pauses the server, or follows the
+ * option `overflow`. Subscribers are called as events arrive, unless the watch is paused.
  *
  * @example
  * ```ts
  * const orders = client.watch(prefix('orders/'));
  * orders.subscribe(async ({ key }) => {
- *   orders.pause(); // a few events may still arrive
+ *   orders.pause(); // the next event waits
  *   await client.put(`seen/${key}`, 'yes');
  *   orders.resume();
  * });
@@ -53,25 +50,26 @@ export class Watch<T = WatchEvent> extends Feed<T> {
 
   /** @internal */
   constructor(plan: WatchPlan, bounds: QueueBounds<Emission>) {
-    const open = (sink: FeedSink<Emission>): Source => openRun(plan, sink);
+    const open = (sink: FeedSink<Emission>): Source => new Outlet(plan.buffer, sink, (outlet) => new Run(plan, outlet));
     // The options determine which emissions occur, and T is their type.
     super(open as (sink: FeedSink<T>) => Source, bounds as QueueBounds<unknown> as QueueBounds<T>);
     this.#plan = plan;
   }
 
   /**
-   * Pauses the server, for present and future subscriptions and loops. Events that have already arrived are delivered.
-   * Idempotent.
+   * Stops the events of all present and future subscriptions at once, and pauses the server. Loops still take what is in their buffers.
+   * Unsubscribing, an aborted signal and closing end a paused watch at once, without the events that it holds. Idempotent.
    */
   pause(): void {
-    this.#plan.isHeld = true;
-    for (const run of this.#runs) run.update();
+    this.#plan.buffer.pause();
   }
 
-  /** Ends {@link Watch.pause}. No events are lost. Idempotent. */
+  /**
+   * Ends {@link Watch.pause}. The held events follow in order, and before an error of the server. Within a handler, they follow after it
+   * has returned. Idempotent.
+   */
   resume(): void {
-    this.#plan.isHeld = false;
-    for (const run of this.#runs) run.update();
+    this.#plan.buffer.resume();
   }
 
   /**
@@ -92,51 +90,36 @@ export class Watch<T = WatchEvent> extends Feed<T> {
    * ```
    */
   async requestProgress(options?: RequestOptions): Promise<bigint> {
-    const runs = this.#runs;
-    if (runs.length === 0) throw invalidArgument('the watch has no subscription');
-    return BigInt(Math.min(...(await Promise.all(runs.map((run) => run.requestProgress(options))))));
+    const outlets = this.sources as readonly Outlet<Emission, Run>[];
+    if (outlets.length === 0) throw invalidArgument('the watch has no subscription');
+    const limit = new TimeLimit(this.#plan.hub.engine, options);
+    const revisions = await Promise.all(outlets.map(({ source }) => source.requestProgress(options)));
+    await limit.until(Promise.all(outlets.map((outlet) => outlet.delivered())));
+    return BigInt(Math.min(...revisions));
   }
 
-  /** @internal Creates the time limit of a request that starts now. */
-  limit(options: RequestOptions | undefined): TimeLimit {
-    return new TimeLimit(this.#plan.hub.engine, options);
-  }
-
-  get #runs(): readonly Run[] {
-    return this.sources as readonly Run[];
+  /** @internal */
+  get buffer(): PauseBuffer {
+    return this.#plan.buffer;
   }
 }
 
-function openRun(plan: WatchPlan, sink: FeedSink<Emission>): Run {
-  const run = new Run(plan, sink);
-  run.start();
-  return run;
-}
-
-/** A subscription or loop. */
+/** The watch on the server for one subscription or loop. */
 class Run implements WatchSink, ResyncSink, Source {
   readonly #plan: WatchPlan;
   readonly #sink: FeedSink<Emission>;
   readonly #repeat: Repeat | undefined;
-  /** Set while an error is held back. */
-  #failing: { readonly error: ConclaveError; readonly wait: AbortController } | undefined;
-  #handle: WatchHandle | undefined;
-  #stopListening: (() => void) | undefined;
-  /** Whether a slow loop has paused this watch. */
-  #isPaused = false;
+  /** The error that has ended it. Subscribers may not know it yet. */
+  #failure: ConclaveError | undefined;
+  /** Set while that error is delayed, because the watch fails again and again. */
+  #delay: AbortController | undefined;
+  readonly #handle: WatchHandle;
 
   constructor(plan: WatchPlan, sink: FeedSink<Emission>) {
     this.#plan = plan;
     this.#sink = sink;
     this.#repeat = plan.hub.failures.repeatOf(plan);
-  }
-
-  start(): void {
-    const { hub, spec, startRevision, isRelisted, signal } = this.#plan;
-    this.#handle = hub.watch(spec, startRevision, this, isRelisted ? this : undefined);
-    this.update();
-    if (signal?.aborted === true) this.#abort(signal);
-    else if (signal !== undefined) this.#stopListening = onAbort(signal, () => this.#abort(signal));
+    this.#handle = plan.hub.watch(plan.spec, plan.startRevision, this, plan.isRelisted ? this : undefined);
   }
 
   onCreated(revision: number): void {
@@ -162,60 +145,39 @@ class Run implements WatchSink, ResyncSink, Source {
   onFailure(error: ConclaveError): void {
     const { engine, failures } = this.#plan.hub;
     const delayMs = failures.fail(this.#plan, this.#repeat, error);
+    this.#failure = error;
     if (delayMs === 0) {
-      this.#fail(error);
+      this.#sink.error(error);
       return;
     }
     const wait = new AbortController();
-    this.#failing = { error, wait };
+    this.#delay = wait;
     void pause(engine, delayMs, wait.signal).then(() => {
       if (wait.signal.aborted) return;
       if (engine.isClosed) this.onClosed();
-      else this.#fail(error);
+      else this.#sink.error(error);
     });
   }
 
   onClosed(): void {
-    this.#stopListening?.();
     this.#sink.complete();
   }
 
   pause(): void {
-    this.#isPaused = true;
-    this.update();
+    this.#handle.pause();
   }
 
   resume(): void {
-    this.#isPaused = false;
-    this.update();
-  }
-
-  /** Pauses or resumes the server: it is paused while the loop or the user wants that. */
-  update(): void {
-    if (this.#isPaused || this.#plan.isHeld) this.#handle?.pause();
-    else this.#handle?.resume();
+    this.#handle.resume();
   }
 
   requestProgress(options: RequestOptions | undefined): Promise<number> {
-    if (this.#failing !== undefined) return Promise.reject(this.#failing.error);
-    // Set by `start`, which is called before this object is used.
-    return (this.#handle as WatchHandle).requestProgress(options);
+    return this.#failure === undefined ? this.#handle.requestProgress(options) : Promise.reject(this.#failure);
   }
 
   cancel(): void {
-    this.#stopListening?.();
-    this.#failing?.wait.abort();
-    this.#handle?.cancel();
-  }
-
-  #fail(error: ConclaveError): void {
-    this.#stopListening?.();
-    this.#sink.error(error);
-  }
-
-  #abort(signal: AbortSignal): void {
-    this.cancel();
-    this.#sink.error(cancelled('the watch', signal));
+    this.#delay?.abort();
+    this.#handle.cancel();
   }
 }
 

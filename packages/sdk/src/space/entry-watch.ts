@@ -1,5 +1,8 @@
 import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import { MappedFeed } from '../rx/feed.ts';
+import type { MappedSource } from '../rx/mapped-source.ts';
+import type { Outlet } from '../rx/pause-buffer.ts';
 import type { Watch } from '../rx/watch.ts';
 import type { WatchEmission, WatchOptions } from '../watch/watch-options.ts';
 
@@ -14,7 +17,7 @@ type Stored = WatchEmission<WatchOptions>;
  * const scores = client.space('scores/', json());
  * const changes = scores.watch();
  * changes.subscribe(async ({ key }) => {
- *   changes.pause(); // a few changes that have already arrived may follow
+ *   changes.pause(); // the next change waits
  *   await client.put(`seen/${key}`, 'yes');
  *   changes.resume();
  * });
@@ -26,14 +29,11 @@ export class EntryWatch<T> extends MappedFeed<Stored, T> {
 
   /** @internal */
   constructor(watch: Watch<Stored>, map: (emitted: Stored) => T | Promise<T>) {
-    super(watch, map);
+    super(watch, map, watch.buffer);
     this.#watch = watch;
   }
 
-  /**
-   * Holds the server back for all current and future subscriptions and loops. Changes that have already arrived are still
-   * delivered. Idempotent.
-   */
+  /** Stops the changes of all subscriptions at once, also those that are being decoded. See `pause` of `client.watch`. Idempotent. */
   pause(): void {
     this.#watch.pause();
   }
@@ -58,9 +58,10 @@ export class EntryWatch<T> extends MappedFeed<Stored, T> {
    * ```
    */
   async requestProgress(options?: RequestOptions): Promise<bigint> {
-    const limit = this.#watch.limit(options);
+    const limit = new TimeLimit(this.#watch.buffer.host, options);
+    const outlets = this.sources as readonly Outlet<T, MappedSource>[];
     const revision = await this.#watch.requestProgress(options);
-    await limit.until(this.told());
+    await limit.until(Promise.all(outlets.map((outlet) => outlet.source.told().then(() => outlet.delivered()))));
     return revision;
   }
 }

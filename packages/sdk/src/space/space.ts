@@ -52,8 +52,9 @@ interface StoredKeys {
  * Keys that start with one prefix and have values of one type. Created by `client.space`.
  *
  * All values pass through the codec. A value that it cannot encode is not sent. A stored value that it cannot decode fails the
- * read with `invalid-value`; the details contain the key and the issues. Such a value also ends a watch, and `details.revision`
- * tells where to continue. To access the stored values directly, use `client.namespace` with the same prefix.
+ * read with `invalid-value`; the details contain the key and the issues. Such a value also ends a watch. To get past it, use
+ * {@link Space.view}, or watch `client.namespace` with the same prefix, and pass each event to {@link Space.decode}. A new watch from the
+ * next revision would miss the other keys of that transaction.
  *
  * @example
  * ```ts
