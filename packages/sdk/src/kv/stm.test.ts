@@ -33,6 +33,21 @@ const conflict = (call: ScriptedCall): void => {
   );
 };
 
+test('does not run again after a lost commit, also if the body has caught a compacted read', async () => {
+  const answer = scripted.script.onCall;
+  scripted.script.onCall = (call) => {
+    const isLater = call.path === KV.methods.range.path && RangeRequest.decode(call.request).revision > 0;
+    if (isLater) call.end(StatusCode.OUT_OF_RANGE, { message: 'etcdserver: mvcc: required revision has been compacted' });
+    else answer(call);
+  };
+  onTxn = (call) => call.end(StatusCode.UNAVAILABLE, { message: 'connection lost' });
+  const committed = stm(async (tx) => {
+    tx.put('a', `${await tx.get('a')}${await tx.get('b').catch(() => '')}`);
+  });
+  await expect(committed).rejects.toMatchObject({ code: 'unavailable', outcome: 'unknown' });
+  expect(txns()).toHaveLength(1);
+});
+
 test('reads concurrent keys at the revision of the first, and each key once', async () => {
   await stm((tx) => Promise.all([tx.get('a'), tx.get('b'), tx.get('a'), tx.modRevision('b'), tx.get('c')]));
   expect(ranges().map(({ key, revision }) => [text(key), revision])).toEqual([

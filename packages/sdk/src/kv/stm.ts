@@ -1,6 +1,6 @@
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
-import { ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
+import { ConclaveError, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { pause } from '../timing/wait-until.ts';
 import { warnIfObservable } from '../warn-if-observable.ts';
@@ -66,7 +66,7 @@ export async function runStm<T>(
       if (found === undefined) return result;
     } catch (error) {
       // The revision of the first read was compacted before the last read. The next attempt uses a newer one.
-      if (!attempt.isCompacted) throw error;
+      if (!attempt.isCompacted || (isConclaveError(error) && error.outcome !== 'not-applied')) throw error;
       found = undefined;
     }
     if (attempts >= attemptsMax) throw conflict(attempts);
