@@ -2,7 +2,7 @@
 // npm run example -- lease [URL]
 import { once } from 'node:events';
 import { isConclaveError, type Lease } from '@conclave/sdk';
-import { filter, firstValueFrom, interval, map, pairwise, tap } from 'rxjs';
+import { firstValueFrom } from 'rxjs';
 import { connectTo, openStore } from './store.ts';
 
 await using store = await openStore();
@@ -23,15 +23,9 @@ await worker.put('workers/7', 'alive', { lease });
 await using forgotten = await worker.lease.grant({ ttlSeconds: 2, keepAlive: false });
 console.log('a lease without keepalives ends with', await endOf(forgotten));
 
-// Only a keepalive makes the remaining time rise.
-const keepalives$ = interval(100).pipe(
-  tap(() => lease.assertHeld()),
-  map(() => lease.remaining()),
-  pairwise(),
-  filter(([beforeMs, nowMs]) => nowMs > beforeMs),
-);
-await firstValueFrom(keepalives$);
-console.log('a keepalive has renewed the other lease, which is', lease.state);
+// Each keepalive says how long the lease is now safe.
+const { remainingMs } = await firstValueFrom(lease.renewals());
+console.log('a keepalive has made the other lease safe for over 5 s:', remainingMs > 5_000);
 console.log('its key is', (await operator.get('workers/7'))?.value ?? 'gone');
 
 // The worker learns of this from its next keepalive.

@@ -80,6 +80,10 @@ export class LeaseRegistry implements LeaseHolder {
     return this.#engine;
   }
 
+  get isClosed(): boolean {
+    return this.#engine.isClosed;
+  }
+
   async grant(options: GrantOptions): Promise<Lease> {
     grantOptions.warn(options);
     const { ttlSeconds, signal, deadlineMs } = options ?? {};

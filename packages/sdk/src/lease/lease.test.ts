@@ -9,8 +9,10 @@ import {
   PutResponse,
 } from '@conclave/protocol';
 import type { Lease } from '@conclave/sdk';
-import { type ScriptedCall, type ScriptedClient, type ScriptedStream, scriptedClient } from '@conclave/testkit';
-import { describe, expect, test } from 'vitest';
+import { eventually, type ScriptedCall, type ScriptedClient, type ScriptedStream, scriptedClient } from '@conclave/testkit';
+import { silentLog } from '@conclave/wire';
+import { config } from 'rxjs';
+import { describe, expect, onTestFinished, test } from 'vitest';
 import { marginMs } from './lease.ts';
 
 const method = (call: { path: string }): string => call.path.split('/').at(-1) ?? '';
@@ -472,6 +474,113 @@ describe('losing a lease', () => {
     await client.close();
     expect(lease.state).toBe('lost');
     expect(runtime.pendingTimers).toBe(0);
+  });
+});
+
+describe('the renewals of a lease', () => {
+  /** Returns the remaining times that a subscriber gets, and its end. */
+  function follow(lease: Lease): (number | string)[] {
+    const seen: (number | string)[] = [];
+    lease.renewals().subscribe({
+      next: ({ remainingMs }) => seen.push(Math.round(remainingMs)),
+      error: ({ code }) => seen.push(code),
+      complete: () => seen.push('complete'),
+    });
+    return seen;
+  }
+
+  test('say how long it is safe, counted from when the renewal was sent', async () => {
+    const { runtime, server, lease } = await holding(10);
+    const seen = follow(lease);
+    await runtime.advance(4_000);
+    server.delayMs = 200;
+    await runtime.advance(4_000);
+    expect(seen).toEqual([9_450, 9_050]);
+  });
+
+  test('include those by hand, and end when the program stops renewing', async () => {
+    const scripted = await scriptedClient();
+    new LeaseServer(scripted);
+    const { runtime, client } = scripted;
+    const lease = await runtime.run(client.lease.grant({ ttlSeconds: 10, keepAlive: false }));
+    const seen = follow(lease);
+    await runtime.advance(5_000);
+    await runtime.run(lease.renew());
+    expect(seen).toEqual([9_450]);
+    await runtime.advance(10_000);
+    expect(seen).toEqual([9_450, 'lease-lost']);
+  });
+
+  test.for([
+    { how: 'expired', end: 'lease-lost' },
+    { how: 'removed from the server', end: 'lease-lost' },
+    { how: 'revoked', end: 'complete' },
+    { how: 'given up with its client', end: 'complete' },
+  ] as const)('end with $end when it is $how, also for a late subscriber', async ({ how, end }) => {
+    const { runtime, client, server, lease } = await holding(10);
+    const early = follow(lease);
+    server.isSilent = how === 'expired';
+    if (how === 'removed from the server') server.expiresAt.clear();
+    if (how === 'revoked') await runtime.run(lease.revoke());
+    if (how !== 'given up with its client') await runtime.advance(10_000);
+    await runtime.run(client.close());
+    expect(early).toEqual([end]);
+    expect(follow(lease)).toEqual([end]);
+  });
+
+  test('fail at once for a subscriber that comes after a sleep of the machine', async () => {
+    const { runtime, lease } = await holding(10);
+    runtime.suspend(60_000);
+    expect(follow(lease)).toEqual(['lease-lost']);
+  });
+
+  test('go on while a loop stalls, which then gets the present time once', async () => {
+    const { runtime, server, lease } = await holding(10);
+    const loop = lease.renewals()[Symbol.asyncIterator]();
+    await runtime.advance(61_000);
+    expect(server.renewals).toHaveLength(18);
+    expect((await loop.next()).value).toEqual({ remainingMs: lease.remaining() });
+    expect(await runtime.run(loop.next())).toMatchObject({ value: { remainingMs: 9_450 } });
+    expect(server.renewals).toHaveLength(19);
+  });
+
+  test('go on for the lease and for other subscribers after one has thrown', async () => {
+    const { runtime, lease } = await holding(10);
+    const unhandled: unknown[] = [];
+    config.onUnhandledError = (error) => unhandled.push(error);
+    onTestFinished(() => {
+      config.onUnhandledError = null;
+    });
+    lease.renewals().subscribe(() => {
+      throw new Error('a mistake');
+    });
+    const seen = follow(lease);
+    await runtime.advance(31_000);
+    expect(seen).toHaveLength(9);
+    await eventually('the errors are reported', () => unhandled.length === 9);
+  });
+
+  test('let a subscriber revoke it', async () => {
+    const { runtime, lease } = await holding(10);
+    lease.renewals().subscribe(() => void lease.revoke());
+    const seen = follow(lease);
+    await runtime.advance(60_000);
+    expect(seen).toEqual(['complete']);
+    expect(runtime.pendingTimers).toBe(0);
+  });
+
+  test.for([
+    { isLeft: false, warnings: [] },
+    { isLeft: true, warnings: ['CONCLAVE_LEASE_LOST'] },
+  ])('replace the warning of a loss only while a subscriber is there (has left: $isLeft)', async ({ isLeft, warnings }) => {
+    const codes: unknown[] = [];
+    const log = { ...silentLog, warn: (fields: object) => void ('code' in fields && codes.push(fields.code)) };
+    const { runtime, server, lease } = await holding(10, { log });
+    const subscription = lease.renewals().subscribe({ error: () => undefined });
+    if (isLeft) subscription.unsubscribe();
+    server.expiresAt.clear();
+    await runtime.advance(4_000);
+    expect(codes).toEqual(warnings);
   });
 });
 

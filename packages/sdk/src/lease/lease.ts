@@ -4,6 +4,7 @@ import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
 import type { HeldLease } from '../kv/operation.ts';
+import { Feed, type FeedSink, type FeedSource, MappedFeed } from '../rx/feed.ts';
 import { elapsedMs, type Instant, now } from './instant.ts';
 
 /**
@@ -14,6 +15,12 @@ import { elapsedMs, type Instant, now } from './instant.ts';
  */
 export type LeaseState = 'held' | 'lost' | 'revoked' | 'handed-over';
 
+/** A successful renewal of a lease. */
+export interface LeaseRenewal {
+  /** Time for which the lease is now safe without a further renewal, in milliseconds, as {@link Lease.remaining} returns it. */
+  readonly remainingMs: number;
+}
+
 const endCodes = { lost: 'lease-lost', revoked: 'lease-revoked', 'handed-over': 'lease-handed-over' } as const;
 
 /** Fraction of the TTL from which a stall of the process is named as the cause of a loss. */
@@ -21,6 +28,7 @@ const stallPart = 0.25;
 
 /** Owner of leases, which renews and revokes them, and is notified when they end. */
 export interface LeaseHolder {
+  readonly isClosed: boolean;
   /** Called when the lease is no longer held. */
   onEnd(lease: Lease, state: Exclude<LeaseState, 'held'>, why: string): void;
   renew(lease: Lease, options: RequestOptions | undefined): Promise<void>;
@@ -89,6 +97,10 @@ export class Lease implements HeldLease, AsyncDisposable {
   /** Time at which the last successful renewal was sent. */
   #provenAt: Instant;
   #state: LeaseState = 'held';
+  /** Set if the program has ended the lease itself, also by closing its client. */
+  #isGivenUp = false;
+  /** Subscriptions to `renewals`. Created for the first one. */
+  #followers: Set<() => void> | undefined;
   #timer: Timer | undefined;
   /** Times at which the timer of the next renewal was set, and is due, on the monotonic clock. */
   #renewalSetAt = 0;
@@ -193,6 +205,25 @@ export class Lease implements HeldLease, AsyncDisposable {
   }
 
   /**
+   * Emits after each successful renewal from now on, also for {@link Lease.renew}. Completes when the program gives the lease up: it
+   * revokes it, hands it over, or closes the client. A subscriber that comes later gets the same end. A slow loop skips renewals.
+   *
+   * @throws ConclaveError `lease-lost`, as the error of the Observable or the loop
+   * @example
+   * ```ts
+   * lease.renewals().subscribe({
+   *   next: ({ remainingMs }) => console.log(`safe for ${remainingMs} ms`),
+   *   error: (error) => console.error('the lease is lost', error),
+   * });
+   * ```
+   */
+  renewals(): Feed<LeaseRenewal> {
+    // A loop queues one renewal at most, and reads the remaining time only when it takes it.
+    const renewed = new Feed<void>((sink) => this.#follow(sink), { countMax: 1 });
+    return new MappedFeed(renewed, () => ({ remainingMs: this.remaining() }));
+  }
+
+  /**
    * Revokes the lease. The server deletes its keys at once, at one revision. Does not fail if the lease is already gone, and does
    * nothing if it was handed over. From this call on, the lease counts as revoked here. If the server cannot be reached, it keeps
    * the lease until the TTL is over.
@@ -244,7 +275,9 @@ export class Lease implements HeldLease, AsyncDisposable {
     this.#ttlSeconds = ttlSeconds;
     if (!this.isIdle) this.#setTimer();
     this.#check();
-    if (this.#state === 'held') this.onRenewal?.(remainingMs);
+    if (this.#state !== 'held') return;
+    this.onRenewal?.(remainingMs);
+    if (this.#followers !== undefined) for (const notify of [...this.#followers]) notify();
   }
 
   /** @internal Returns the time since the last successful renewal was sent, in milliseconds. */
@@ -275,10 +308,30 @@ export class Lease implements HeldLease, AsyncDisposable {
   end(state: Exclude<LeaseState, 'held'>, why: string, cause?: unknown): void {
     if (this.#state !== 'held') return;
     this.#state = state;
+    this.#isGivenUp = state !== 'lost' || this.#holder.isClosed;
     this.#timer?.cancel();
     this.#holder.onEnd(this, state, why);
     const init = { code: endCodes[state], message: `lease ${this.id.toString(16)}: ${why}`, outcome: 'not-applied' } as const;
     this.#controller.abort(new ConclaveError(cause === undefined ? init : { ...init, cause }));
+  }
+
+  #follow(sink: FeedSink<void>): FeedSource {
+    const { signal } = this;
+    const notify = (): void => sink.next();
+    const end = (): void => (this.#isGivenUp ? sink.complete() : sink.error(signal.reason));
+    this.#followers ??= new Set();
+    const followers = this.#followers.add(notify);
+    // A listener of its own, so that the loss of a lease whose subscribers have left is reported by a warning again.
+    if (signal.aborted) end();
+    else signal.addEventListener('abort', end, { once: true });
+    return {
+      pause: () => followers.delete(notify),
+      resume: () => followers.add(notify),
+      cancel: () => {
+        followers.delete(notify);
+        signal.removeEventListener('abort', end);
+      },
+    };
   }
 
   #check(): void {
