@@ -15,6 +15,7 @@ export {
 } from '@conclave/wire';
 export { decodeText, textEncodingOf } from '@conclave/wire/internal/text';
 export { withCaller } from './errors/with-caller.ts';
+export { PolicyView } from './policy/policy-view.ts';
 export { LiveValue } from './rx/live-value.ts';
 export { checkJson } from './space/json-loss.ts';
 export { onAbort } from './timing/abort.ts';

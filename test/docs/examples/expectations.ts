@@ -148,7 +148,14 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/watches.md': {
     after: 'await client.close();',
     servers: both,
-    prints: ['put cart/config/color green', 'delete cart/config/color', 'in stock milk bread', 'price 50 left out', 'caught up true'],
+    prints: [
+      'put cart/config/color green',
+      'delete cart/config/color',
+      'in stock milk bread',
+      'price 50 left out',
+      'shipped cart/orders/7',
+      'caught up true',
+    ],
   },
 
   'docs/reference/from-etcd3.md': [

@@ -1,8 +1,13 @@
 import type { Namespace } from '@conclave/sdk';
+import { PolicyView } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 import type { OptionTable } from './options.ts';
 
 export function assertClient(client: Namespace | undefined): asserts client {
+  if (client instanceof PolicyView)
+    throw invalidArgument(
+      'recipes retry by themselves, and must not be stopped by a policy: pass the client, not the result of withPolicy',
+    );
   if (typeof client?.list === 'function') return;
   const given: unknown = client;
   const object = typeof Object(given).then === 'function' ? 'a promise: await it' : 'another object';

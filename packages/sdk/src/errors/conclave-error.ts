@@ -22,7 +22,7 @@ export type ClientErrorCode =
   | 'cancelled'
   /** The client was closed before or during the call. */
   | 'client-closed'
-  /** A {@link Middleware} refused the call. Nothing was sent; the error it threw is the `cause`. */
+  /** A {@link Middleware} or a {@link Policy} refused the call. The error that it threw is the `cause`. */
   | 'refused'
   /** An argument is invalid. Nothing was sent. */
   | 'invalid-argument'

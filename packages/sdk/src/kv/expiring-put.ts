@@ -5,11 +5,12 @@ import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '..
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { Lease } from '../lease/lease.ts';
 import type { Namespace } from '../namespace.ts';
+import { PolicyView } from '../policy/policy-view.ts';
 import { waitUntil } from '../timing/wait-until.ts';
 import { key as keyOf } from './comparison.ts';
 import { type ExpiryOptions, get, type HeldLease, hasLease, hasTtl, type PutOptions, put, type WriteOptions } from './operation.ts';
 import type { PutResult } from './result.ts';
-import { assertTtl, isBytes, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
+import { assertTtl, copyOf, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
 
 /** Options of {@link putIfAbsent}. */
 export interface PutIfAbsentOptions extends ExpiryOptions, Pick<PutOptions, 'lease'>, RequestOptions {}
@@ -35,7 +36,14 @@ const putIfAbsentOptions = new KnownOptions<PutIfAbsentOptions>('putIfAbsent', {
  * console.log(isFirst); // true
  * ```
  */
-export async function putIfAbsent(client: Namespace, key: Key, value: Value, options?: PutIfAbsentOptions): Promise<boolean> {
+export async function putIfAbsent(
+  client: Namespace | PolicyView<unknown>,
+  key: Key,
+  value: Value,
+  options?: PutIfAbsentOptions,
+): Promise<boolean> {
+  if (client instanceof PolicyView)
+    return await client.write(options, putIfAbsent.bind(undefined, client.plain, copyOf(key), copyOf(value)));
   if (typeof client?.txn !== 'function') throw invalidArgument(`putIfAbsent needs a client or a namespace first, not ${typeOf(client)}`);
   const given = options ?? {};
   const objection = putIfAbsentOptions.objection(given);
@@ -81,11 +89,6 @@ function restOf({ runtime, context }: Namespace, { deadlineMs = context?.deadlin
   // Leaves the check of a bad value to the request.
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0)) return () => ({ deadlineMs, signal });
   return () => ({ deadlineMs: Math.max(0, deadlineMs - (runtime.monotonic() - startedAt)), signal });
-}
-
-/** Copies bytes, because they are sent after the call has returned, when the caller may reuse them. */
-function copyOf<Given>(given: Given): Given | Uint8Array {
-  return isBytes(given) ? Buffer.from(given) : given;
 }
 
 /** Grants a lease for one write. Revokes it only if that write certainly had no effect: it returns false, or fails with that outcome. */

@@ -10,14 +10,18 @@ import type { KeyPrefix } from './key-range.ts';
 import { OnceMarker } from './once-marker.ts';
 import { refuseOnce, toDeleteRequest, toGetRequest, toListRequest, toPutRequest } from './operation.ts';
 import { headerOf } from './result.ts';
-import { assertTtl, type Key, toBytes, typeOf } from './text.ts';
+import { assertTtl, copyOf, type Key, toBytes, typeOf } from './text.ts';
 import { type AnyTxnResult, type Operation, type TxnOperation, type TxnResult, toTxnResult } from './txn-result.ts';
 
 /** Parts of a client that transactions are committed with. An interface, so that building a transaction loads none of them. */
 export interface TxnSource {
   readonly engine: Engine;
-  commitOnce(marker: OnceMarker, ttlSeconds: number, options: RequestOptions | undefined): Promise<TxnResponse>;
+  readonly commitOnce: (marker: OnceMarker, ttlSeconds: number, options: RequestOptions | undefined) => Promise<TxnResponse>;
+  /** Makes the attempts of a commit. Default: there is one. */
+  readonly attempts?: CommitAttempts;
 }
+
+export type CommitAttempts = <T>(options: RequestOptions | undefined, commit: (rest: RequestOptions) => Promise<T>) => Promise<T>;
 
 /** Conditions and operations of a transaction. */
 export interface TxnParts<Success extends readonly Operation[], Failure extends readonly Operation[]> {
@@ -176,6 +180,19 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
    * `once-mismatch` when another transaction was executed under the id; `details` then contain its `succeeded` and `revision`
    */
   commit(options?: RequestOptions): Promise<TxnResult<Success, Failure>> {
+    const { attempts } = this.#source;
+    if (attempts === undefined) return this.#send(options);
+    const copy = new Txn(this.#source, this.#prefix, copyOf(this.#parts), copyOf(this.#once));
+    return attempts(options, (rest) => copy.#send(rest));
+  }
+
+  /** @internal Returns the same transaction, with a policy that makes the attempts of its commit. */
+  through(attempts: CommitAttempts): Txn<Success, Failure> {
+    const { engine, commitOnce } = this.#source;
+    return new Txn({ engine, commitOnce, attempts }, this.#prefix, this.#parts, this.#once);
+  }
+
+  #send(options: RequestOptions | undefined): Promise<TxnResult<Success, Failure>> {
     return settledLater((resolve, reject) => {
       const { success, failure } = this.#parts;
       const request = toTxnRequest(this.#prefix, this.#parts);

@@ -1,0 +1,155 @@
+import type { Runtime } from '@conclave/wire';
+import { ConclaveError, cancelled, isConclaveError, type Outcome } from '../errors/conclave-error.ts';
+import { withCaller } from '../errors/with-caller.ts';
+import { onAbort } from '../timing/abort.ts';
+
+/**
+ * A policy of cockatiel, such as a retry, a circuit breaker, or several that `wrap` has combined.
+ *
+ * @typeParam Fallback - the value of a `fallback` policy
+ */
+export interface Policy<Fallback = never> {
+  /** Only carries the type, as in cockatiel. */
+  readonly _altReturn?: Fallback;
+  execute<T>(attempt: (context: { readonly signal: AbortSignal }) => Promise<T>, signal?: AbortSignal): Promise<T | NoInfer<Fallback>>;
+}
+
+export interface PolicyCallInit<T> {
+  readonly policy: Policy<unknown>;
+  readonly runtime: Runtime;
+  /** False for a read, which may be repeated at will, and whose result a fallback may replace. */
+  readonly mayWrite: boolean;
+  readonly signal: AbortSignal | undefined;
+  /** Makes one attempt. It must settle soon after the signal is aborted. */
+  send(signal: AbortSignal): Promise<T>;
+}
+
+/** The state of a call after its attempts so far. Only a `failed` one, and a read that has `succeeded`, may be sent again. */
+type State<T> =
+  | { readonly name: 'unsent' }
+  | { readonly name: 'succeeded'; readonly value: T }
+  | { readonly name: 'failed' | 'final'; readonly error: unknown; readonly isTimedOut: boolean };
+
+/** The result of a policy. */
+type Verdict = { readonly value: unknown } | { readonly error: unknown };
+
+/** Reason for the signals of a call. A constant, because the default is a new exception with a stack. */
+const over = new Error('the call has ended');
+
+/**
+ * One call through a policy. The policy decides when an attempt is made, but the attempts alone decide whether a write may be sent, and
+ * what its caller gets. They run one after the other: a timeout gives up an attempt before its outcome is known.
+ */
+export class PolicyCall<T> {
+  readonly #init: PolicyCallInit<T>;
+  /** Aborted when no more attempts may be sent. It ends the one in flight, and the retries of the policy. */
+  readonly #stop = new AbortController();
+  #state: State<T> = { name: 'unsent' };
+  /** Resolves when all attempts so far have ended. */
+  #attempts: Promise<unknown> | undefined;
+
+  constructor(init: PolicyCallInit<T>) {
+    this.#init = init;
+  }
+
+  async run(): Promise<T> {
+    const { signal } = this.#init;
+    if (signal?.aborted === true) throw cancelled('the call', signal);
+    const stopListening = signal === undefined ? undefined : onAbort(signal, () => this.#stop.abort(over));
+    const verdict = await this.#execute();
+    stopListening?.();
+    this.#stop.abort(over);
+    await this.#attempts;
+    const state = this.#state;
+    if (this.#init.mayWrite && state.name === 'succeeded') return state.value;
+    // The value is that of an attempt, or of a fallback.
+    if (!this.#init.mayWrite && 'value' in verdict && state.name !== 'final' && !signal?.aborted) return verdict.value as T;
+    throw withCaller(errorOf(state, verdict, signal));
+  }
+
+  /** Waits for the policy. Once it is told to stop, it gets only this turn, to count the result and free its slot: it may be asleep. */
+  #execute(): Promise<Verdict> {
+    const { policy, runtime } = this.#init;
+    return new Promise<Verdict>((resolve) => {
+      const stopListening = onAbort(this.#stop.signal, () => runtime.endOfTurn(() => resolve({ value: undefined })));
+      new Promise((settle) => settle(policy.execute(({ signal }) => this.#attempt(signal), this.#stop.signal)))
+        .then(
+          (value) => resolve({ value }),
+          (error: unknown) => resolve({ error }),
+        )
+        .finally(stopListening);
+    });
+  }
+
+  #attempt(signal: AbortSignal): Promise<T | undefined> {
+    const attempt = this.#attempts?.then(() => this.#sendIfSafe(signal)) ?? this.#sendIfSafe(signal);
+    // The policy gets the error.
+    this.#attempts = attempt.catch(() => undefined);
+    return attempt;
+  }
+
+  async #sendIfSafe(signal: AbortSignal): Promise<T | undefined> {
+    const state = this.#state;
+    if (this.#init.mayWrite && state.name === 'succeeded') {
+      this.#stop.abort(over);
+      return state.value;
+    }
+    if (!this.#stop.signal.aborted) return await this.#send(signal);
+    // A half-open circuit breaker does not pass the signal on. Only a result ends a retry within it.
+    if (!signal.aborted) return undefined;
+    throw 'error' in state ? state.error : cancelled('the call', undefined);
+  }
+
+  async #send(policySignal: AbortSignal): Promise<T> {
+    const attempt = new AbortController();
+    const listening = [policySignal, this.#stop.signal].map((signal) =>
+      onAbort(signal, () => attempt.abort(this.#init.signal?.reason ?? over)),
+    );
+    if (policySignal.aborted) attempt.abort(over);
+    try {
+      const value = await this.#init.send(attempt.signal);
+      this.#state = { name: 'succeeded', value };
+      return value;
+    } catch (thrown) {
+      const isTimedOut = attempt.signal.aborted && this.#init.signal?.aborted !== true && isConclaveError(thrown, 'cancelled');
+      const error = isTimedOut ? policyError(timeout, thrown.outcome, policySignal.reason) : thrown;
+      const mayRepeat = isConclaveError(error) && error.outcome === 'not-applied' && error.code !== 'client-closed';
+      this.#state = { name: mayRepeat ? 'failed' : 'final', error, isTimedOut };
+      if (!mayRepeat) this.#stop.abort(over);
+      throw error;
+    } finally {
+      for (const stopListening of listening) stopListening();
+    }
+  }
+}
+
+/** Returns the error of a call that has not succeeded. Its outcome is that of the last attempt, because earlier ones had no effect. */
+function errorOf(state: State<unknown>, verdict: Verdict, signal: AbortSignal | undefined): unknown {
+  const last = 'error' in state ? state : undefined;
+  if (last?.name === 'final' && !last.isTimedOut) return last.error;
+  const outcome = isConclaveError(last?.error) ? last.error.outcome : 'not-applied';
+  if (signal?.aborted === true) return cancelled('the call', signal, outcome);
+  if (!('error' in verdict)) return last?.error ?? policyError(fallback, outcome, undefined);
+  if (verdict.error === last?.error) return verdict.error;
+  const kind = policyErrors.find(({ mark }) => mark in Object(verdict.error)) ?? otherError;
+  return policyError(kind, outcome, verdict.error);
+}
+
+const timeout = { mark: 'isTaskCancelledError', code: 'deadline-exceeded', message: "the policy's timeout has ended the call" };
+const fallback = { code: 'refused', message: 'the policy has not sent the write, and its fallback cannot stand in for a write' };
+const otherError = { code: 'refused', message: 'the policy has refused the call: see the cause' };
+
+/** Errors of cockatiel, by the property that marks them. Its own tests for them fail across realms, and would load more of it. */
+const policyErrors = [
+  timeout,
+  { mark: 'isBrokenCircuitError', code: 'unavailable', message: "the policy's circuit breaker is open: try again later" },
+  { mark: 'isBulkheadRejectedError', code: 'too-many-requests', message: "the policy's bulkhead is full: make fewer calls at once" },
+];
+
+function policyError(
+  { code, message }: { readonly code: string; readonly message: string },
+  outcome: Outcome,
+  cause: unknown,
+): ConclaveError {
+  return new ConclaveError({ code, message, outcome, cause });
+}

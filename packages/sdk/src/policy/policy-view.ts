@@ -1,0 +1,133 @@
+import { recogniseCopies } from '@conclave/wire';
+import type { RequestOptions } from '../call/procedure.ts';
+import { cancelled, invalidArgument } from '../errors/conclave-error.ts';
+import type { Target } from '../kv/key-range.ts';
+import type { KeyValue } from '../kv/key-value.ts';
+import type { DeleteOptions, ExpiryOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from '../kv/operation.ts';
+import type { DeleteResult, ListResult, PutResult } from '../kv/result.ts';
+import type { StmOptions } from '../kv/stm.ts';
+import type { StmTransaction } from '../kv/stm-transaction.ts';
+import { copyOf, type Key, typeOf, type Value } from '../kv/text.ts';
+import type { Txn } from '../kv/txn.ts';
+import type { Namespace } from '../namespace.ts';
+import { waitUntil } from '../timing/wait-until.ts';
+import { type Policy, PolicyCall } from './policy-call.ts';
+
+/**
+ * Returns a view of a client or namespace whose reads, writes and transactions run through a policy of cockatiel. The client itself does
+ * not change, so its renewals, watches and recipes never pass through the policy.
+ *
+ * Whatever the policy handles, a write is sent again only after the outcome `not-applied`, and a fallback replaces only the result of
+ * `get` and `list`. `deadlineMs` limits each attempt, and `signal` ends the whole call.
+ *
+ * @throws ConclaveError `invalid-argument`. Calls of the view also reject with `unavailable` for an open circuit, `too-many-requests` for a
+ * full bulkhead, `deadline-exceeded` for a timeout, and `refused` for any other error of the policy, which is then the `cause`
+ * @example
+ * ```ts
+ * import { ExponentialBackoff, handleAll, retry } from 'cockatiel';
+ *
+ * const patient = withPolicy(client, retry(handleAll, { maxAttempts: 3, backoff: new ExponentialBackoff() }));
+ * await patient.put('orders/42', 'paid');
+ * console.log((await patient.get('orders/42'))?.value); // paid
+ * ```
+ */
+export function withPolicy<Fallback = never>(client: Namespace, policy: Policy<Fallback>): PolicyView<Fallback> {
+  if (client instanceof PolicyView) throw invalidArgument("this view has a policy already: combine the two with cockatiel's wrap");
+  if (typeof client?.txn !== 'function') throw invalidArgument(`withPolicy needs a client or a namespace first, not ${typeOf(client)}`);
+  if (typeof policy?.execute !== 'function')
+    throw invalidArgument(`withPolicy needs a policy of cockatiel, such as retry(handleAll, { maxAttempts: 3 }), not ${typeOf(policy)}`);
+  return new PolicyView(client, policy);
+}
+
+/**
+ * Reads and writes keys through a policy. Created by {@link withPolicy}. Its methods take the same arguments as those of a
+ * {@link Namespace}, and `putIfAbsent` accepts it too.
+ *
+ * @typeParam Fallback - the value that a `fallback` policy gives a read
+ * @example
+ * ```ts
+ * import { bulkhead } from 'cockatiel';
+ *
+ * const shop = withPolicy(client, bulkhead(20, 100)).namespace('shop/');
+ * await shop.put('open', 'yes');
+ * await shop.txn().if(key('open').exists()).then(put('sales', '0')).commit();
+ * await shop.stm(async (tx) => tx.put('sales', `${Number(await tx.get('sales')) + 1}`));
+ * console.log((await shop.get('sales'))?.value, (await shop.list(allKeys())).count); // 1 2
+ * await shop.delete('open');
+ * ```
+ */
+export class PolicyView<Fallback = never> {
+  /** @internal The namespace without the policy. */
+  readonly plain: Namespace;
+  readonly #policy: Policy<Fallback>;
+
+  /** @internal */
+  constructor(plain: Namespace, policy: Policy<Fallback>) {
+    this.plain = plain;
+    this.#policy = policy;
+  }
+
+  /** Reads one key. */
+  get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined | Fallback> {
+    return this.#run(false, options, this.plain.get.bind(this.plain, copyOf(key)));
+  }
+
+  /** Reads a range of keys. */
+  list(target: Target, options?: ListOptions & RequestOptions): Promise<ListResult | Fallback> {
+    return this.#run(false, options, this.plain.list.bind(this.plain, copyOf(target)));
+  }
+
+  /** Writes one key. */
+  put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
+    return this.write(options, this.plain.put.bind(this.plain, copyOf(key), copyOf(value)));
+  }
+
+  /** Deletes one key or a range of keys. */
+  delete(target: Target, options?: DeleteOptions & WriteOptions): Promise<DeleteResult> {
+    return this.write(options, this.plain.delete.bind(this.plain, copyOf(target)));
+  }
+
+  /** Begins a transaction, whose `commit` runs through the policy. */
+  txn(): Txn<readonly [], readonly []> {
+    return this.plain.txn().through((options, commit) => this.write(options, commit));
+  }
+
+  /** Runs a software transaction as one call of the policy. If `body` throws an error of your own, the call rejects with it at once. */
+  stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
+    return this.write(options, (rest) => {
+      // A timeout does not wait for a slow body. With its signal aborted, that attempt can no longer commit.
+      const untilAborted = (tx: StmTransaction): Promise<T> =>
+        waitUntil<T>(
+          this.plain,
+          { signal: rest.signal },
+          (resolve, reject) => void new Promise<T>((settle) => settle(body(tx))).then(resolve, reject),
+          (signal) => {
+            throw cancelled('the call', signal);
+          },
+        );
+      return this.plain.stm(typeof body === 'function' ? untilAborted : body, rest);
+    });
+  }
+
+  /** Returns the view for `prefix` within this one, with the same policy. */
+  namespace(prefix: Key): PolicyView<Fallback> {
+    return new PolicyView(this.plain.namespace(prefix), this.#policy);
+  }
+
+  /** @internal Runs a call that may write. `send` gets the options of one attempt. */
+  write<Options extends RequestOptions, T>(options: Options | undefined, send: (rest: Options) => Promise<T>): Promise<T> {
+    return this.#run(true, options, send);
+  }
+
+  async #run<Options extends RequestOptions, T>(
+    mayWrite: boolean,
+    options: Options | undefined,
+    send: (rest: Options) => Promise<T>,
+  ): Promise<T> {
+    if (typeof (options ?? {}) !== 'object') throw invalidArgument(`options must be an object, not ${typeOf(options)}`);
+    const given = { ...options } as Options;
+    const init = { policy: this.#policy, runtime: this.plain.runtime, mayWrite, signal: given.signal ?? undefined };
+    return await new PolicyCall({ ...init, send: (signal) => send({ ...given, signal }) }).run();
+  }
+}
+recogniseCopies(PolicyView, 'policy-view');
