@@ -34,7 +34,8 @@ export class Flight implements AttemptListener, AwaitedCall, SlowWrite {
   readonly #listener: FlightListener;
   /** The oldest attempt in flight. It is the only one that is timed. */
   #first: Attempt;
-  #hedges: readonly Attempt[] = [];
+  /** Undefined until the flight is overdue. */
+  #hedges: readonly Attempt[] | undefined;
 
   constructor(request: Outgoing, endpoint: Endpoint, token: Token | undefined, listener: FlightListener) {
     this.#request = request;
@@ -49,7 +50,7 @@ export class Flight implements AttemptListener, AwaitedCall, SlowWrite {
   }
 
   get endpoint(): Endpoint {
-    return (this.#hedges.at(-1) ?? this.#first).endpoint;
+    return (this.#hedges?.at(-1) ?? this.#first).endpoint;
   }
 
   start(): void {
@@ -69,14 +70,16 @@ export class Flight implements AttemptListener, AwaitedCall, SlowWrite {
 
   /** Ends all attempts without a report to the listener. */
   drop(): void {
+    this.#first.drop();
+    if (this.#hedges === undefined) return;
     this.#request.host.hedgeBudget.forget(this);
     this.#request.host.writeHedging.forget(this);
-    this.#first.drop();
     for (const hedge of this.#hedges) hedge.drop();
   }
 
   onOverdue(): void {
     const { host, procedure, isCopyableWrite, isCopied } = this.#request;
+    this.#hedges ??= [];
     for (const endpoint of this.#endpoints) endpoint.deprioritise();
     if (!isCopyableWrite) this.onSlow();
     // A hedge from `sendCopy` is a separate call, which requests any further hedge itself.
@@ -104,7 +107,7 @@ export class Flight implements AttemptListener, AwaitedCall, SlowWrite {
     }
     options?.onCopy?.();
     const hedge = new Attempt(this.#request, endpoint, this);
-    this.#hedges = [...this.#hedges, hedge];
+    this.#hedges = [...(this.#hedges ?? []), hedge];
     hedge.send(this.#token?.call);
   }
 
@@ -129,7 +132,7 @@ export class Flight implements AttemptListener, AwaitedCall, SlowWrite {
   #onFailure(end: CallEnd): void {
     const request = this.#request;
     request.chain?.fail(end.code, end.message);
-    const [oldest, ...others] = this.#hedges;
+    const [oldest, ...others] = this.#hedges ?? [];
     if (oldest === undefined || request.host.isClosed || this.#listener.isCancelled || !mayRepeat(request, end)) {
       this.drop();
       this.#listener.onFailure(end, this.#first.endpoint, this.#token);
@@ -142,8 +145,8 @@ export class Flight implements AttemptListener, AwaitedCall, SlowWrite {
 
   #onHedgeEnd(hedge: Attempt, end: CallEnd, response: Uint8Array | undefined): void {
     const { host, procedure, isCopyableWrite } = this.#request;
-    const outrun = this.#endpoints.slice(0, 1 + this.#hedges.indexOf(hedge));
-    this.#hedges = this.#hedges.filter((other) => other !== hedge);
+    const outrun = this.#endpoints.slice(0, 1 + (this.#hedges?.indexOf(hedge) ?? 0));
+    this.#hedges = this.#hedges?.filter((other) => other !== hedge);
     // After a failed hedge, the first attempt goes on. NOT_FOUND for a lease is final, though: the first attempt may have revoked it.
     if (end.code !== 0 && end.code !== StatusCode.NOT_FOUND) return;
     for (const endpoint of outrun) if (endpoint !== hedge.endpoint) endpoint.deprioritise(true);
@@ -155,7 +158,7 @@ export class Flight implements AttemptListener, AwaitedCall, SlowWrite {
   }
 
   get #endpoints(): Endpoint[] {
-    return [this.#first, ...this.#hedges].map(({ endpoint }) => endpoint);
+    return [this.#first, ...(this.#hedges ?? [])].map(({ endpoint }) => endpoint);
   }
 
   #noteSending(): void {
