@@ -200,4 +200,22 @@ export const sdkMutants: readonly Mutant[] = [
     ],
     finders: [{ file: 'packages/sdk/src/connection/adaptive-timeout.test.ts', test: 'a stall of this process' }],
   },
+  {
+    name: 'sdk-policy-repeats-unknown-write',
+    origin: "etcd3's faultHandling: a retry policy sends a write again whose response was lost",
+    edits: [{ file: 'packages/sdk/src/policy/policy-call.ts', find: " && error.outcome === 'not-applied'", replace: '' }],
+    finders: [{ file: 'packages/sdk/src/policy/policy-view.test.ts', test: 'is applied once at most' }],
+  },
+  {
+    name: 'sdk-progress-passes-held-events',
+    origin: 'planted: a paused watch reports progress beyond the events that it holds',
+    edits: [
+      {
+        file: 'packages/sdk/src/rx/pause-buffer.ts',
+        find: 'else if (this.#held === 0) resolve();',
+        replace: 'else if (this.#held >= 0) resolve();',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/rx/pause-buffer.test.ts', test: 'reports progress only after' }],
+  },
 ];

@@ -11,7 +11,8 @@ import { onAbort } from '../timing/abort.ts';
 export interface Policy<Fallback = never> {
   /** Only carries the type, as in cockatiel. */
   readonly _altReturn?: Fallback;
-  execute<T>(attempt: (context: { readonly signal: AbortSignal }) => Promise<T>, signal?: AbortSignal): Promise<T | NoInfer<Fallback>>;
+  /** Calls `attempt` as often as the policy wants. */
+  execute<T>(attempt: (context: { readonly signal: AbortSignal }) => Promise<T>, signal?: AbortSignal): Promise<T | Fallback>;
 }
 
 export interface PolicyCallInit<T> {

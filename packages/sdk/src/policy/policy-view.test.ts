@@ -93,7 +93,7 @@ const writes = {
 describe.for(Object.entries(policies))('with %s', ([, create]) => {
   test.for(Object.entries(writes))('%s is applied once at most under faults, as its outcome says', async ([, write]) => {
     const { c, client, cutOff, timesWritten } = await start();
-    const faults = [() => c.disconnect(client), () => c.isolate(client), cutOff];
+    const faults = [async () => c.disconnect(client), async () => c.isolate(client), cutOff];
     const outcomes = new Map<string, string>();
     for (const [at, fault] of faults.entries()) {
       for (let faultMs = 0; faultMs <= 320; faultMs += 40) {

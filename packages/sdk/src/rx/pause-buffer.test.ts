@@ -3,6 +3,7 @@ import { type Codec, isConclaveError, prefix, put, text, type WatchOptions } fro
 import { cluster } from '@conclave/testing';
 import { ScriptedWatches, scriptedClient } from '@conclave/testkit';
 import { sleep } from '@conclave/wire';
+import type { Observable } from 'rxjs';
 import { describe, expect, onTestFinished, test } from 'vitest';
 
 const revisions = (from: number, to: number): number[] => Array.from({ length: to - from + 1 }, (_, at) => from + at);
@@ -28,7 +29,8 @@ describe.for(['plain', 'typed', 'typed, with slow decoding'] as const)('a paused
       /** Subscribes, and returns the revisions and the end that the subscriber gets. */
       follow(handle: (revision: number) => void = () => {}) {
         const seen: (number | string)[] = [];
-        const subscription = watch.subscribe({
+        const changes: Observable<{ readonly revision: bigint }> = watch;
+        const subscription = changes.subscribe({
           next: ({ revision }) => {
             seen.push(Number(revision));
             handle(Number(revision));
@@ -201,7 +203,8 @@ test.for(['plain', 'typed'])('subscribers of a %s watch that pause it run one at
   let runningMax = 0;
   const seen = [true, true, false].map((isSlow) => {
     const numbers: number[] = [];
-    watch.subscribe(async ({ key }) => {
+    const changes: Observable<{ readonly key: string }> = watch;
+    changes.subscribe(async ({ key }) => {
       numbers.push(Number(key.replace('k', '')));
       if (!isSlow) return;
       watch.pause();
