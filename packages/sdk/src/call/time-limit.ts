@@ -53,6 +53,8 @@ export class TimeLimit {
 
   /** Waits for a promise that has no time limit. */
   until<T>(done: Promise<T>): Promise<T> {
+    // With a signal that is already aborted, the wait does not begin, and nobody else would handle a rejection.
+    done.catch(() => undefined);
     return this.wait<T>((resolve, reject) => void done.then(resolve, reject));
   }
 }

@@ -183,6 +183,37 @@ describe.for(['plain', 'typed', 'typed, with slow decoding'] as const)('a paused
     await runtime.advance(5_000);
     expect(results).toMatchObject([{ code }]);
   });
+
+  test('leaves no rejection unhandled if one signal ends it and its request for progress', async () => {
+    const controller = new AbortController();
+    const { signal } = controller;
+    const { runtime, watch, server, follow, send } = await start({ signal });
+    follow((revision) => revision === 2 && watch.pause());
+    await send([1]);
+    const asked = watch.requestProgress({ signal }).catch((error: unknown) => error);
+    await send([]);
+    await runtime.runUntil(() => server().progressRequests() > 0);
+    server().events([{ revision: 2 }, { revision: 3 }]);
+    server().streamProgress(7);
+    controller.abort();
+    expect(await runtime.run(asked)).toMatchObject({ code: 'cancelled' });
+  });
+
+  // Only a slow decoder lets an error arrive before the pause stops the stream.
+  test.runIf(kind.includes('slow'))('goes on for others after a finalizer has thrown', async () => {
+    const { runtime, watch, server, follow, send } = await start();
+    follow((revision) => revision === 1 && watch.pause()).subscription.add(() => {
+      throw new Error('a mistake');
+    });
+    const { seen } = follow();
+    await send([]);
+    server().events([{ revision: 1 }, { revision: 2 }]);
+    server().cancel('', 9);
+    server().events([{ revision: 1 }, { revision: 2 }], { n: 1 });
+    await runtime.advance(1_000);
+    expect(() => watch.resume()).toThrow('a mistake');
+    expect(seen).toEqual([1, 2]);
+  });
 });
 
 test.for(['plain', 'typed'])('subscribers of a %s watch that pause it run one at a time, and each gets all events', async (kind) => {

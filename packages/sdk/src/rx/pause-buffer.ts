@@ -63,23 +63,31 @@ export class PauseBuffer {
   /** Calls a handler. If it resumes the watch, the held events follow after it has returned. */
   deliver<T>(sink: Observer<T>, value: T): void {
     this.#depth++;
-    sink.next(value);
-    this.#depth--;
+    try {
+      sink.next(value);
+    } finally {
+      this.#depth--;
+    }
     this.#flush();
   }
 
   #flush(): void {
     if (this.#depth > 0) return;
     this.#depth++;
-    while (this.#state === 'resuming') {
-      const held = this.#oldest;
-      this.#oldest = held?.next;
-      if (this.#oldest === undefined) this.#newest = undefined;
-      // A source that resumes may deliver at once, and its handler may pause and resume again.
-      if (held === undefined) this.#enter('flowing');
-      else held.deliver();
+    try {
+      while (this.#state === 'resuming') {
+        const held = this.#oldest;
+        this.#oldest = held?.next;
+        if (this.#oldest === undefined) this.#newest = undefined;
+        // A source that resumes may deliver at once, and its handler may pause and resume again.
+        if (held === undefined) this.#enter('flowing');
+        else held.deliver();
+      }
+    } finally {
+      this.#depth--;
+      // A subscriber's finalizer has thrown. The other subscribers still get their events.
+      if (this.#state === 'resuming') this.#flush();
     }
-    this.#depth--;
   }
 
   #enter(state: 'flowing' | 'paused'): void {
@@ -97,7 +105,7 @@ export class Outlet<T, Opened extends Source> implements Observer<T>, Source, Cl
   #held = 0;
   /** Whether the sink has paused it, as a slow loop does. */
   #isPaused = false;
-  /** Has an error if events may be missing. */
+  /** Set when it has ended. The error is undefined only if it was closed while no pause held anything back. */
   #ended: { readonly error: unknown } | undefined;
   #waiting: Set<(error: unknown) => void> | undefined;
   readonly #stopListening: (() => void) | undefined;
@@ -133,7 +141,7 @@ export class Outlet<T, Opened extends Source> implements Observer<T>, Source, Cl
     if (this.#end(undefined)) this.#sink.complete();
   }
 
-  /** Called when the client closes. The source does not report that if it has failed before. */
+  /** Called when the client closes during a pause. A source whose error is being held would not report the close. */
   close(): void {
     this.complete();
     this.source.cancel();
@@ -159,6 +167,11 @@ export class Outlet<T, Opened extends Source> implements Observer<T>, Source, Cl
     if (this.#buffer.isHolding && this.#ended === undefined) this.#buffer.host.parked.add(this);
     if (this.#isPaused || this.#buffer.isHolding) this.source.pause();
     else this.source.resume();
+  }
+
+  /** Whether events wait in the buffer, or were dropped from it. */
+  get hasUndelivered(): boolean {
+    return this.#held > 0;
   }
 
   /** Resolves when the events that are held now have been delivered. Rejects if the subscription fails, or ends during a pause. */

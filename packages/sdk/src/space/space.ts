@@ -53,8 +53,8 @@ interface StoredKeys {
  *
  * All values pass through the codec. A value that it cannot encode is not sent. A stored value that it cannot decode fails the
  * read with `invalid-value`; the details contain the key and the issues. Such a value also ends a watch. To get past it, use
- * {@link Space.view}, or watch `client.namespace` with the same prefix, and pass each event to {@link Space.decode}. A new watch from the
- * next revision would miss the other keys of that transaction.
+ * {@link Space.view}, or watch `client.namespace` with the same prefix, and pass the `kv` of each put to {@link Space.decode}. A new watch
+ * from the next revision would miss the other keys of that transaction.
  *
  * @example
  * ```ts
