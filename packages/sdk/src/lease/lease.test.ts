@@ -544,6 +544,15 @@ describe('the renewals of a lease', () => {
     expect(server.renewals).toHaveLength(19);
   });
 
+  test('give a stalled loop only the end, if the lease was lost meanwhile', async () => {
+    const { runtime, server, lease } = await holding(10);
+    const loop = lease.renewals()[Symbol.asyncIterator]();
+    await runtime.advance(4_000);
+    server.isSilent = true;
+    await runtime.advance(20_000);
+    await expect(loop.next()).rejects.toMatchObject({ code: 'lease-lost' });
+  });
+
   test('go on for the lease and for other subscribers after one has thrown', async () => {
     const { runtime, lease } = await holding(10);
     const unhandled: unknown[] = [];

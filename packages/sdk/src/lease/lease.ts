@@ -4,7 +4,7 @@ import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
 import type { HeldLease } from '../kv/operation.ts';
-import { Feed, type FeedSink, type FeedSource, MappedFeed } from '../rx/feed.ts';
+import { Feed, type FeedSink, type FeedSource } from '../rx/feed.ts';
 import { elapsedMs, type Instant, now } from './instant.ts';
 
 /**
@@ -218,9 +218,7 @@ export class Lease implements HeldLease, AsyncDisposable {
    * ```
    */
   renewals(): Feed<LeaseRenewal> {
-    // A loop queues one renewal at most, and reads the remaining time only when it takes it.
-    const renewed = new Feed<void>((sink) => this.#follow(sink), { countMax: 1 });
-    return new MappedFeed(renewed, () => ({ remainingMs: this.remaining() }));
+    return new Renewals(this, (sink) => this.#follow(sink));
   }
 
   /**
@@ -315,9 +313,9 @@ export class Lease implements HeldLease, AsyncDisposable {
     this.#controller.abort(new ConclaveError(cause === undefined ? init : { ...init, cause }));
   }
 
-  #follow(sink: FeedSink<void>): FeedSource {
+  #follow(sink: FeedSink<LeaseRenewal>): FeedSource {
     const { signal } = this;
-    const notify = (): void => sink.next();
+    const notify = (): void => sink.next({ remainingMs: this.remaining() });
     const end = (): void => (this.#isGivenUp ? sink.complete() : sink.error(signal.reason));
     this.#followers ??= new Set();
     const followers = this.#followers.add(notify);
@@ -380,5 +378,26 @@ export class Lease implements HeldLease, AsyncDisposable {
       if (this.#state === 'held') this.#setTimer();
     };
     this.#timer = this.#runtime.timer(Math.min(longTimerMs, delayMs), onTime, { background: this.isManual });
+  }
+}
+
+/** A lease's renewals. A loop queues one at most, and gets the time that remains when it takes it, or the end of the lease. */
+class Renewals extends Feed<LeaseRenewal> {
+  readonly #lease: Lease;
+
+  constructor(lease: Lease, open: (sink: FeedSink<LeaseRenewal>) => FeedSource) {
+    super(open, { countMax: 1 });
+    this.#lease = lease;
+  }
+
+  override [Symbol.asyncIterator](): AsyncIterator<LeaseRenewal, undefined> {
+    const queue = super[Symbol.asyncIterator]();
+    const next = async (): Promise<IteratorResult<LeaseRenewal, undefined>> => {
+      const step = await queue.next();
+      if (step.done === true) return step;
+      const remainingMs = this.#lease.remaining();
+      return remainingMs > 0 ? { done: false, value: { remainingMs } } : await next();
+    };
+    return { next, return: async () => (await queue.return?.()) ?? { done: true, value: undefined } };
   }
 }
