@@ -10,7 +10,7 @@ import { waitUntil } from '../timing/wait-until.ts';
 import { key as keyOf } from './comparison.ts';
 import { type ExpiryOptions, get, type HeldLease, hasLease, hasTtl, type PutOptions, put, type WriteOptions } from './operation.ts';
 import type { PutResult } from './result.ts';
-import { assertTtl, copyOf, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
+import { assertTtl, copyOfBytes, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
 
 /** Options of {@link putIfAbsent}. */
 export interface PutIfAbsentOptions extends ExpiryOptions, Pick<PutOptions, 'lease'>, RequestOptions {}
@@ -43,13 +43,13 @@ export async function putIfAbsent(
   options?: PutIfAbsentOptions,
 ): Promise<boolean> {
   if (client instanceof PolicyView)
-    return await client.write(options, putIfAbsent.bind(undefined, client.plain, copyOf(key), copyOf(value)));
+    return await client.write(options, putIfAbsent.bind(undefined, client.plain, copyOfBytes(key), copyOfBytes(value)));
   if (typeof client?.txn !== 'function') throw invalidArgument(`putIfAbsent needs a client or a namespace first, not ${typeOf(client)}`);
   const given = options ?? {};
   const objection = putIfAbsentOptions.objection(given);
   if (objection !== undefined) throw invalidArgument(objection);
-  const keyBytes = toBytes(copyOf(key), 'a key');
-  const valueBytes = toValueBytes(copyOf(value), key);
+  const keyBytes = toBytes(copyOfBytes(key), 'a key');
+  const valueBytes = toValueBytes(copyOfBytes(value), key);
   const rest = restOf(client, given);
   const putUnder = (lease: PutOptions['lease']) =>
     client
@@ -77,8 +77,8 @@ export async function putExpiring(
 ): Promise<PutResult> {
   assertTtl(options.ttlSeconds);
   const { ttlSeconds, ...others } = options;
-  const ownKey = copyOf(key);
-  const ownValue = copyOf(value);
+  const ownKey = copyOfBytes(key);
+  const ownValue = copyOfBytes(value);
   const rest = restOf(client, options);
   return await underNewLease(client, ttlSeconds, rest, (lease) => client.put(ownKey, ownValue, { ...others, ...rest(), lease }));
 }

@@ -29,14 +29,21 @@ export function toValueBytes(value: Value, key: Key): Uint8Array {
   return isBytes(value) ? value : numberToBytes(value, `the value of ${isBytes(key) ? toText(key) : key}`);
 }
 
-/** Copies the bytes in a key, a range or an operation that is sent after its call has returned, when the caller may reuse them. */
+/** Copies a key or a value that is sent after its call has returned, when the caller may reuse its bytes. */
+export function copyOfBytes<Given>(given: Given): Given {
+  return isBytes(given) ? (Buffer.from(given) as Given) : given;
+}
+
+/** Copies the bytes in a key, a range or an operation, as {@link copyOfBytes} does. */
 export function copyOf<Given>(given: Given): Given {
-  if (isBytes(given)) return Buffer.from(given) as Given;
+  if (isBytes(given)) return copyOfBytes(given);
   if (Array.isArray(given)) return given.map(copyOf) as Given;
   // A lease stays the same object, because each attempt asks it whether it is still held.
   if (typeof given !== 'object' || given === null || 'assertHeld' in given) return given;
   if (given.constructor !== Object && !('kind' in given)) return given;
-  return Object.fromEntries(Object.entries(given).map(([name, part]) => [name, copyOf(part)])) as Given;
+  return Object.fromEntries(
+    Object.entries(given).map(([name, part]) => [name, name === 'value' ? copyOfBytes(part) : copyOf(part)]),
+  ) as Given;
 }
 
 /** Returns whether `given` is a Uint8Array, also of another realm: test runners and plugins have their own. */

@@ -308,6 +308,11 @@ export class LeaseClient {
     this.#prefix = prefix;
   }
 
+  /** @internal Gives the engine to code that has only a `Namespace`. */
+  get engine(): Engine {
+    return this.#registry.engine;
+  }
+
   /**
    * Grants a lease, and renews it until it is revoked or lost, or the client closes. With `keepAlive: false`, it is not renewed.
    *

@@ -1,4 +1,5 @@
 import type { Runtime } from '@conclave/wire';
+import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, cancelled, isConclaveError, type Outcome } from '../errors/conclave-error.ts';
 import { withCaller } from '../errors/with-caller.ts';
 import { onAbort } from '../timing/abort.ts';
@@ -18,6 +19,8 @@ export interface Policy<Fallback = never> {
 export interface PolicyCallInit<T> {
   readonly policy: Policy<unknown>;
   readonly runtime: Runtime;
+  /** Undefined for a namespace that the user has implemented. */
+  readonly engine: Engine | undefined;
   /** False for a read, which may be repeated at will, and whose result a fallback may replace. */
   readonly mayWrite: boolean;
   readonly signal: AbortSignal | undefined;
@@ -54,21 +57,33 @@ export class PolicyCall<T> {
   }
 
   async run(): Promise<T> {
-    const { signal } = this.#init;
+    const { signal, engine, mayWrite } = this.#init;
     if (signal?.aborted === true) throw cancelled('the call', signal);
-    const stopListening = signal === undefined ? undefined : onAbort(signal, () => this.#stop.abort(over));
+    if (engine?.isClosed === true) throw engine.closedError();
+    const stopListening = signal === undefined ? undefined : onAbort(signal, () => this.close());
+    engine?.parked.add(this);
     const verdict = await this.#execute();
+    const wasStopped = this.#stop.signal.aborted;
+    engine?.parked.delete(this);
     stopListening?.();
-    this.#stop.abort(over);
+    this.close();
     await this.#attempts;
     const state = this.#state;
-    if (this.#init.mayWrite && state.name === 'succeeded') return state.value;
+    if (mayWrite && state.name === 'succeeded') return state.value;
     // The value is that of an attempt, or of a fallback.
-    if (!this.#init.mayWrite && 'value' in verdict && state.name !== 'final' && !signal?.aborted) return verdict.value as T;
-    throw withCaller(errorOf(state, verdict, signal));
+    if (!mayWrite && 'value' in verdict && state.name !== 'final' && !wasStopped) return verdict.value as T;
+    throw withCaller(this.#errorOf(verdict));
   }
 
-  /** Waits for the policy. Once it is told to stop, it gets only this turn, to count the result and free its slot: it may be asleep. */
+  /** Ends the attempt in flight, and sends no more. */
+  close(): void {
+    this.#stop.abort(over);
+  }
+
+  /**
+   * Waits for the policy. After a stop, it waits only until the end of the turn, in which the policy can count the result and free its
+   * slot. A retry that sleeps does not notice the stop until its backoff has passed.
+   */
   #execute(): Promise<Verdict> {
     const { policy, runtime } = this.#init;
     return new Promise<Verdict>((resolve) => {
@@ -82,23 +97,26 @@ export class PolicyCall<T> {
     });
   }
 
-  #attempt(signal: AbortSignal): Promise<T | undefined> {
+  #attempt(signal: AbortSignal): Promise<unknown> {
     const attempt = this.#attempts?.then(() => this.#sendIfSafe(signal)) ?? this.#sendIfSafe(signal);
     // The policy gets the error.
     this.#attempts = attempt.catch(() => undefined);
     return attempt;
   }
 
-  async #sendIfSafe(signal: AbortSignal): Promise<T | undefined> {
+  async #sendIfSafe(signal: AbortSignal): Promise<unknown> {
     const state = this.#state;
+    if (state.name === 'final') this.close();
     if (this.#init.mayWrite && state.name === 'succeeded') {
-      this.#stop.abort(over);
+      this.close();
       return state.value;
     }
     if (!this.#stop.signal.aborted) return await this.#send(signal);
-    // A half-open circuit breaker does not pass the signal on. Only a result ends a retry within it.
-    if (!signal.aborted) return undefined;
-    throw 'error' in state ? state.error : cancelled('the call', undefined);
+    // A call that has waited for a half-open circuit breaker loses our signal, so a retry within the breaker would go on after an error.
+    // This result ends it, and the caller never gets it.
+    if (!signal.aborted) return over;
+    // The last error would be counted as another failure of the store.
+    throw cancelled('the call', undefined);
   }
 
   async #send(policySignal: AbortSignal): Promise<T> {
@@ -112,28 +130,51 @@ export class PolicyCall<T> {
       this.#state = { name: 'succeeded', value };
       return value;
     } catch (thrown) {
-      const isTimedOut = attempt.signal.aborted && this.#init.signal?.aborted !== true && isConclaveError(thrown, 'cancelled');
+      const isTimedOut = attempt.signal.aborted && !this.#isGivenUp && isConclaveError(thrown, 'cancelled');
       const error = isTimedOut ? policyError(timeout, thrown.outcome, policySignal.reason) : thrown;
       const mayRepeat = isConclaveError(error) && error.outcome === 'not-applied' && error.code !== 'client-closed';
       this.#state = { name: mayRepeat ? 'failed' : 'final', error, isTimedOut };
-      if (!mayRepeat) this.#stop.abort(over);
+      if (!mayRepeat) this.#closeAfter(policySignal);
       throw error;
     } finally {
       for (const stopListening of listening) stopListening();
     }
   }
-}
 
-/** Returns the error of a call that has not succeeded. Its outcome is that of the last attempt, because earlier ones had no effect. */
-function errorOf(state: State<unknown>, verdict: Verdict, signal: AbortSignal | undefined): unknown {
-  const last = 'error' in state ? state : undefined;
-  if (last?.name === 'final' && !last.isTimedOut) return last.error;
-  const outcome = isConclaveError(last?.error) ? last.error.outcome : 'not-applied';
-  if (signal?.aborted === true) return cancelled('the call', signal, outcome);
-  if (!('error' in verdict)) return last?.error ?? policyError(fallback, outcome, undefined);
-  if (verdict.error === last?.error) return verdict.error;
-  const kind = policyErrors.find(({ mark }) => mark in Object(verdict.error)) ?? otherError;
-  return policyError(kind, outcome, verdict.error);
+  /**
+   * Stops the retries after a final error. A timeout would take the stop for its own expiry, and hide the error from a circuit breaker. So
+   * the stop waits until the timeout has passed the error on, which it shows by aborting its signal.
+   */
+  #closeAfter(policySignal: AbortSignal): void {
+    if (policySignal === this.#stop.signal || policySignal.aborted) {
+      this.close();
+      return;
+    }
+    const stopListening = onAbort(policySignal, () => this.close());
+    this.#init.runtime.endOfTurn(() => {
+      stopListening();
+      this.close();
+    });
+  }
+
+  get #isGivenUp(): boolean {
+    return this.#init.signal?.aborted === true || this.#init.engine?.isClosed === true;
+  }
+
+  /** Returns the error of a call that has not succeeded. Its outcome is that of the last attempt, because earlier ones had no effect. */
+  #errorOf(verdict: Verdict): unknown {
+    const { signal, engine } = this.#init;
+    const last = 'error' in this.#state ? this.#state : undefined;
+    const outcome = isConclaveError(last?.error) ? last.error.outcome : 'not-applied';
+    if (engine?.isClosed === true && (last?.name !== 'final' || isConclaveError(last.error, 'cancelled')))
+      return engine.closedError(outcome);
+    if (last?.name === 'final' && !last.isTimedOut) return last.error;
+    if (signal?.aborted === true) return cancelled('the call', signal, outcome);
+    if (!('error' in verdict)) return last?.error ?? policyError(fallback, outcome, undefined);
+    if (last !== undefined && isConclaveError(verdict.error)) return last.error;
+    const kind = policyErrors.find(({ mark }) => mark in Object(verdict.error)) ?? otherError;
+    return policyError(kind, outcome, verdict.error);
+  }
 }
 
 const timeout = { mark: 'isTaskCancelledError', code: 'deadline-exceeded', message: "the policy's timeout has ended the call" };

@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { compileFunction } from 'node:vm';
 import { lock } from '@conclave/recipes';
 import {
@@ -159,6 +160,47 @@ describe('a retry', () => {
     await c.run(client.close());
     expect(await failure(withPolicy(client, again()).get('k'))).toMatchObject({ code: 'client-closed' });
     expect(timers.size).toBe(0);
+  });
+
+  test.for([Aggressive, Cooperative])('lets a circuit breaker count an unknown outcome behind a timeout (%s)', async (strategy) => {
+    const { client, loseAnswers, failure, timers } = await start();
+    const circuit = circuitBreaker(cockatiel.handleWhen(isRetryable), { breaker: new ConsecutiveBreaker(1), halfOpenAfter: 10_000 });
+    const limit = timeout(5_000, strategy);
+    const onTimeout = vi.fn();
+    limit.onTimeout(onTimeout);
+    loseAnswers();
+    const view = withPolicy(client, wrap(again(), circuit, limit));
+    expect(await failure(view.put('k', 'v', { deadlineMs: 200 }))).toMatchObject({ outcome: 'unknown' });
+    expect(circuit.state).toBe(cockatiel.CircuitState.Open);
+    expect(onTimeout).not.toHaveBeenCalled();
+    expect(timers.size).toBe(0);
+  });
+
+  test('counts no further failure when it wakes after the call was cancelled', async () => {
+    const { c, client, cutOff, failure } = await start();
+    await cutOff();
+    const circuit = circuitBreaker(cockatiel.handleWhen(isRetryable), { breaker: new ConsecutiveBreaker(2), halfOpenAfter: 10_000 });
+    const controller = new AbortController();
+    const read = withPolicy(client, wrap(again(), circuit)).get('k', { deadlineMs: 100, signal: controller.signal });
+    await c.advance(200);
+    controller.abort();
+    expect(await failure(read)).toMatchObject({ code: 'cancelled' });
+    await c.advance(1_000);
+    expect(circuit.state).toBe(cockatiel.CircuitState.Closed);
+  });
+
+  test('ends at once when the client is closed during its backoff, or with a write in flight', async () => {
+    const { c, client, failure } = await start();
+    const view = withPolicy(client, wrap(fallback(handleAll, 'fine'), retry(handleAll, { backoff: new ConstantBackoff(600_000) })));
+    const errors: unknown[] = [];
+    view.get('k', { revision: 999 }).catch((error: unknown) => errors.push(error));
+    await c.advance(1_000);
+    const written = view.put('k', 'v');
+    await c.advance(70);
+    void client.close();
+    expect(await failure(written)).toMatchObject({ code: 'client-closed', outcome: 'unknown' });
+    await c.advance(1_000);
+    expect(errors).toMatchObject([{ code: 'client-closed', outcome: 'not-applied' }]);
   });
 
   test('stops within a circuit breaker that has let it wait while half open', async () => {
@@ -336,6 +378,31 @@ test('an open circuit costs no lock, and stops no watch', async () => {
   await expect(lock(view as unknown as Namespace, 'other')).rejects.toThrow('pass the client, not the result of withPolicy');
 });
 
+test('a call that has waited in a bulkhead runs in the context of its caller', async () => {
+  const { c, client } = await start();
+  const view = withPolicy(client, bulkhead(1, 1));
+  const user = new AsyncLocalStorage<string>();
+  const asked = ['ada', 'grace'].map((name) => user.run(name, () => view.stm(() => user.getStore())));
+  expect(await c.run(Promise.all(asked))).toEqual(['ada', 'grace']);
+});
+
+test('options count also if they are inherited', async () => {
+  const { c, client } = await start();
+  const lease = await c.run(client.lease.grant({ ttlSeconds: 60 }));
+  class Owned {
+    readonly #lease = lease;
+    get lease() {
+      return this.#lease;
+    }
+  }
+  const view = withPolicy(client, again());
+  await c.run(view.put('k', 'v', new Owned()));
+  await c.run(putIfAbsent(view, 'other', 'v', new Owned()));
+  expect((await c.run(client.get('k')))?.lease).toBe(lease.id);
+  expect((await c.run(client.get('other')))?.lease).toBe(lease.id);
+  await expect(view.put('k', 'v', Object.create({ signal: AbortSignal.abort() }))).rejects.toMatchObject({ code: 'cancelled' });
+});
+
 test('a view of a namespace keeps its prefix and its policy', async () => {
   const { c, client, failure, timesWritten } = await start();
   const circuit = breaker(1);
@@ -353,6 +420,10 @@ test('rejects arguments of the wrong kind', async () => {
   expect(() => withPolicy(again() as never, again())).toThrow('needs a client or a namespace first');
   expect(() => withPolicy(view as never, again())).toThrow('has a policy already');
   expect(await failure(view.put('k', 'v', 60 as never))).toMatchObject({ code: 'invalid-argument' });
+  const cyclic: Record<string, unknown> = {};
+  cyclic.self = cyclic;
+  expect(await failure(withPolicy(client, again(0)).put('k', cyclic as never))).toMatchObject({ code: 'invalid-argument' });
+  expect(await failure(putIfAbsent(client, 'k', cyclic as never))).toMatchObject({ code: 'invalid-argument' });
 });
 
 describe('the policy of the manual', () => {

@@ -1,3 +1,4 @@
+import { AsyncResource } from 'node:async_hooks';
 import { recogniseCopies } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { cancelled, invalidArgument } from '../errors/conclave-error.ts';
@@ -7,7 +8,7 @@ import type { DeleteOptions, ExpiryOptions, GetOptions, ListOptions, PutOptions,
 import type { DeleteResult, ListResult, PutResult } from '../kv/result.ts';
 import type { StmOptions } from '../kv/stm.ts';
 import type { StmTransaction } from '../kv/stm-transaction.ts';
-import { copyOf, type Key, typeOf, type Value } from '../kv/text.ts';
+import { copyOf, copyOfBytes, type Key, typeOf, type Value } from '../kv/text.ts';
 import type { Txn } from '../kv/txn.ts';
 import type { Namespace } from '../namespace.ts';
 import { waitUntil } from '../timing/wait-until.ts';
@@ -79,7 +80,7 @@ export class PolicyView<Fallback = never> {
 
   /** Writes one key. */
   put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
-    return this.write(options, this.plain.put.bind(this.plain, copyOf(key), copyOf(value)));
+    return this.write(options, this.plain.put.bind(this.plain, copyOf(key), copyOfBytes(value)));
   }
 
   /** Deletes one key or a range of keys. */
@@ -125,9 +126,21 @@ export class PolicyView<Fallback = never> {
     send: (rest: Options) => Promise<T>,
   ): Promise<T> {
     if (typeof (options ?? {}) !== 'object') throw invalidArgument(`options must be an object, not ${typeOf(options)}`);
-    const given = { ...options } as Options;
-    const init = { policy: this.#policy, runtime: this.plain.runtime, mayWrite, signal: given.signal ?? undefined };
-    return await new PolicyCall({ ...init, send: (signal) => send({ ...given, signal }) }).run();
+    const given = snapshotOf(options ?? ({} as Options));
+    const { runtime, lease } = this.plain;
+    // A bulkhead starts a queued call from within another one, whose trace and context it would get.
+    const attempt = AsyncResource.bind((signal: AbortSignal) => send(Object.assign(Object.create(given), { ...given, signal })));
+    const signal = given.signal ?? undefined;
+    return await new PolicyCall<T>({ policy: this.#policy, runtime, engine: lease?.engine, mayWrite, signal, send: attempt }).run();
   }
 }
 recogniseCopies(PolicyView, 'policy-view');
+
+/** Reads the options once for all attempts. Inherited options, such as the getters of a class, count as they do without a policy. */
+function snapshotOf<Options extends object>(options: Options): Options {
+  const inherited = {};
+  for (let parent = Object.getPrototypeOf(options); parent && Object.getPrototypeOf(parent); parent = Object.getPrototypeOf(parent))
+    for (const name of Object.getOwnPropertyNames(parent))
+      Object.defineProperty(inherited, name, { value: Reflect.get(options, name), writable: true });
+  return Object.assign(Object.create(inherited), options, 'once' in options && { once: copyOfBytes(options.once) });
+}
