@@ -37,6 +37,8 @@ interface Fixture {
   settle(fail?: 'fail'): Promise<void>;
   /** Duration of a revoke. If undefined, revokes are pending until `settle`. */
   revokeMs: number | undefined;
+  /** Whether pending revokes are committed, and only wait to be applied. */
+  areCommitted: boolean;
   /** If false, the read barrier that confirms leadership fails. */
   isLeader: boolean;
 }
@@ -58,10 +60,12 @@ function setUp(checkpoints: CheckpointLog = { isAllowed: () => false, propose: (
     });
   };
   const confirmLeadership = (): Promise<void> => (fixture.isLeader ? Promise.resolve() : Promise.reject(new Error('deposed')));
+  const isRevoking = (id: bigint): boolean => fixture.areCommitted && pending.some((one) => one.id === id);
   const fixture: Fixture = {
     runtime,
     table,
-    keeper: new LeaseKeeper({ runtime, table, revoke, checkpoints, confirmLeadership, electionTimeoutMs: 1000 }),
+    areCommitted: false,
+    keeper: new LeaseKeeper({ runtime, table, revoke, isRevoking, checkpoints, confirmLeadership, electionTimeoutMs: 1000 }),
     revokes: [],
     terms: [],
     revokeMs: 0,
@@ -341,9 +345,9 @@ it('returns the remaining and the granted time of a lease while the member leads
 });
 
 describe('revokes of expired leases', () => {
-  it('are limited to 16 at once and 1000 per second', async () => {
+  it.for([3, 200])('keep a pace of 1000 per second if each takes %i ms', async (revokeMs) => {
     const fixture = setUp();
-    fixture.revokeMs = 3;
+    fixture.revokeMs = revokeMs;
     fixture.keeper.promote(1, 0);
     for (let id = 1n; id <= 5000n; id++) fixture.table.grant(id, 5);
     await fixture.runtime.advance(12_000);
@@ -351,22 +355,27 @@ describe('revokes of expired leases', () => {
     expect(new Set(fixture.revokes.map(({ id }) => id)).size).toBe(5000);
     const inWindow = fixture.revokes.map(({ at }) => fixture.revokes.filter((other) => other.at >= at && other.at < at + 1000).length);
     expect(Math.max(...inWindow)).toBeLessThanOrEqual(1017);
-    const inFlight = fixture.revokes.map(({ at }) => fixture.revokes.filter((other) => other.at > at - 3 && other.at <= at).length);
-    expect(Math.max(...inFlight)).toBeLessThanOrEqual(16);
+    const atOnce = fixture.revokes.filter(({ at }) => at === fixture.revokes[0]?.at);
+    expect(atOnce.length).toBeLessThanOrEqual(17);
     const last = fixture.revokes.at(-1)!;
     expect(last.at).toBeLessThan(10_100);
   });
 
-  it('wait while 16 are pending', async () => {
+  it.for([
+    { count: 256, what: 'committed', areCommitted: false },
+    { count: 16, what: 'applied', areCommitted: true },
+  ])('wait while $count are not yet $what', async ({ count, areCommitted }) => {
     const fixture = setUp();
     fixture.revokeMs = undefined;
+    fixture.areCommitted = areCommitted;
     fixture.keeper.promote(1, 0);
-    for (let id = 1n; id <= 40n; id++) fixture.table.grant(id, 5);
+    for (let id = 1n; id <= 600n; id++) fixture.table.grant(id, 5);
     await fixture.runtime.advance(20_000);
-    expect(fixture.revokes).toHaveLength(16);
+    expect(fixture.revokes).toHaveLength(count);
     await fixture.settle();
-    await fixture.runtime.advance(100);
-    expect(fixture.revokes).toHaveLength(32);
+    await fixture.runtime.advance(1000);
+    // One more may begin before the keeper has learnt of all that were applied.
+    expect([2 * count, 2 * count + 1]).toContain(fixture.revokes.length);
   });
 
   it('are retried after one second when they fail', async () => {

@@ -19,8 +19,10 @@ export interface LeaseKeeperOptions {
   readonly electionTimeoutMs: number;
 }
 
-/** Revokes in progress at once. */
-const maxInFlight = 16;
+/** Revokes in progress at once. It keeps up the full pace while a commit takes up to 256 ms. */
+const inFlightMax = 256;
+/** Revokes that may begin at once, and that may be in progress while they wait to be applied. Clients' writes wait behind those. */
+const burstMax = 16;
 /** Average time between revokes, 1000 a second at most: thousands of expiring leases must not crowd out client requests. */
 const revokeSpacingMs = 1;
 /** Number of leases above which a new leader spreads equal deadlines, so that fewer expire per second than can be revoked. */
@@ -77,7 +79,8 @@ export class LeaseKeeper implements LeaseListener {
   /** Expired leases in order of expiry. Revokes of the first `#begunCount` have begun. */
   #expired: Countdown[] = [];
   #begunCount = 0;
-  #inFlight = 0;
+  /** Revokes in progress, the oldest first. */
+  readonly #inFlight = new Set<Countdown>();
   /** Earliest instant of the next revoke. Each revoke moves it ahead by `revokeSpacingMs`. */
   #pace = 0;
   #isPrimary = false;
@@ -252,7 +255,14 @@ export class LeaseKeeper implements LeaseListener {
   }
 
   #nextRevokeAt(): number {
-    return this.#begunCount < this.#expired.length && this.#inFlight < maxInFlight ? this.#pace : Number.POSITIVE_INFINITY;
+    return this.#begunCount < this.#expired.length && this.#hasRoom ? this.#pace : Number.POSITIVE_INFINITY;
+  }
+
+  /** More revokes in progress help only while they wait for the network and the disks, and not while they wait to be applied. */
+  get #hasRoom(): boolean {
+    if (this.#inFlight.size < burstMax) return true;
+    const [oldest] = this.#inFlight;
+    return this.#inFlight.size < inFlightMax && this.#options.isRevoking?.(oldest!.id) !== true;
   }
 
   #onTimer(): void {
@@ -281,12 +291,12 @@ export class LeaseKeeper implements LeaseListener {
 
   #revokeExpired(): void {
     const now = this.#options.runtime.monotonic();
-    while (this.#begunCount < this.#expired.length && this.#inFlight < maxInFlight && this.#pace <= now) {
+    while (this.#begunCount < this.#expired.length && this.#hasRoom && this.#pace <= now) {
       const countdown = this.#expired[this.#begunCount]!;
       this.#begunCount += 1;
       if (this.#countdowns.get(countdown.id) !== countdown) continue; // Revoked since.
-      // Unused capacity accumulates only up to `maxInFlight` revokes.
-      this.#pace = Math.max(this.#pace, now - maxInFlight * revokeSpacingMs) + revokeSpacingMs;
+      // Unused capacity accumulates only up to `burstMax` revokes.
+      this.#pace = Math.max(this.#pace, now - burstMax * revokeSpacingMs) + revokeSpacingMs;
       this.#revoke(countdown);
     }
     if (this.#begunCount < this.#expired.length) return;
@@ -301,9 +311,9 @@ export class LeaseKeeper implements LeaseListener {
       this.#heap.push(countdown);
       return;
     }
-    this.#inFlight += 1;
+    this.#inFlight.add(countdown);
     const settled = (): void => {
-      this.#inFlight -= 1;
+      this.#inFlight.delete(countdown);
       if (this.#countdowns.get(countdown.id) === countdown) {
         countdown.dueAt = runtime.monotonic() + retryMs;
         this.#heap.push(countdown);
