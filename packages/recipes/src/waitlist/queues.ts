@@ -1,4 +1,5 @@
 import {
+  allKeys,
   ConclaveError,
   type Feed,
   get,
@@ -85,6 +86,10 @@ const valueCharactersMax = 4_096;
 /** Number of reads in one transaction. Servers allow 128 by default. */
 const batchSize = 100;
 const callsMax = 64;
+/** Number of leases up to which each is asked for its keys, however few keys the store has. */
+const askedLeasesMax = 500;
+/** Number of scanned keys that cost the store as much as one call for a lease. */
+const keysPerCall = 20;
 /** Interval at which a feed looks at blocked queues and at the time again. */
 const refreshMs = 2_000;
 
@@ -177,6 +182,16 @@ function nameOf({ key, lease, value }: KeyValue): string | undefined {
   return /conclave\/(?:session$|[a-z-]+\/1\/)/.test(name) && askerIn(value) === undefined ? undefined : name;
 }
 
+/** Returns undefined if the user lacks the permission for the call. */
+async function unlessDenied<T>(call: Promise<T>): Promise<T | undefined> {
+  try {
+    return await call;
+  } catch (error) {
+    if (isConclaveError(error, 'permission-denied')) return undefined;
+    throw error;
+  }
+}
+
 /** Contenders in the queues below some prefixes. Keeps no other keys, because locks may lie between any amount of data. */
 class Queues {
   readonly records = { kvs: new Map<string, KeyValue>(), problems: [] as readonly Problem[] };
@@ -205,7 +220,9 @@ class Queues {
     const parts = await readableParts(this.#client, this.#prefixes, this.#options);
     const { targets, revision, problems } = parts;
     const isEverything = problems.length === 0 && this.#prefixes.includes('');
-    const keys = (isEverything ? await this.#keysOfLeases() : undefined) ?? (await this.#keysIn(targets, revision));
+    const ids = isEverything ? await unlessDenied(this.#client.lease.list(this.#options)) : undefined;
+    const ofLeases = ids === undefined || (await this.#isScanCheaper(ids.length)) ? undefined : await unlessDenied(this.#keysOf(ids));
+    const keys = ofLeases ?? (await this.#keysIn(targets, revision, ids));
     const found = await this.#inBatches<KeyValue | undefined>(keys.map((key) => get(key, { revision })));
     for (const kv of found) if (kv !== undefined) this.take(kv.key, kv);
     return targets.length === 0 ? parts : await this.#loadRecords(parts);
@@ -268,7 +285,8 @@ class Queues {
   /** Rejects with `unavailable` if an earlier list of leases has missed a contender that existed at the revision. */
   async assertNoneMissed(revision: bigint): Promise<void> {
     if (this.#leases === undefined || this.#options.signal?.aborted === true) return;
-    const found = await this.#inBatches<KeyValue | undefined>(((await this.#keysOfLeases()) ?? []).map((key) => get(key)));
+    const keys = await unlessDenied(this.#client.lease.list(this.#options).then((ids) => this.#keysOf(ids)));
+    const found = await this.#inBatches<KeyValue | undefined>((keys ?? []).map((key) => get(key)));
     if (found.some((kv) => kv !== undefined && kv.createRevision <= revision))
       throw new ConclaveError({
         code: 'unavailable',
@@ -277,38 +295,35 @@ class Queues {
       });
   }
 
-  /**
-   * Finds the contenders on the leases that were not listed before, without reading other keys. Returns undefined if the user may not list
-   * the leases.
-   */
-  async #keysOfLeases(): Promise<string[] | undefined> {
-    const { lease } = this.#client;
-    const keys: string[] = [];
-    try {
-      const known = this.#leases;
-      const ids = await lease.list(this.#options);
-      await this.#each(
-        ids.filter((id) => known?.has(id) !== true),
-        async (id) => {
-          const info = await lease.timeToLive(id, { ...this.#options, keys: true });
-          for (const key of info?.keys ?? []) if (key.endsWith(`/${id.toString(16)}`)) keys.push(key);
-        },
-      );
-      this.#leases = new Set(ids);
-      return keys;
-    } catch (error) {
-      if (isConclaveError(error, 'permission-denied')) return undefined;
-      throw error;
-    }
+  /** Returns whether reading all keys costs less than a call for each lease. Every key that expires has a lease of its own. */
+  async #isScanCheaper(leaseCount: number): Promise<boolean> {
+    if (leaseCount <= askedLeasesMax) return false;
+    const { count } = await this.#client.list(allKeys(), { ...this.#options, countOnly: true });
+    return count <= leaseCount * keysPerCall;
   }
 
-  async #keysIn(targets: readonly KeyRange[], revision: bigint): Promise<string[]> {
+  /** Finds the contenders on the leases that were not looked up before, without reading other keys. */
+  async #keysOf(ids: readonly bigint[]): Promise<string[]> {
+    const keys: string[] = [];
+    await this.#each(
+      ids.filter((id) => this.#leases?.has(id) !== true),
+      async (id) => {
+        const info = await this.#client.lease.timeToLive(id, { ...this.#options, keys: true });
+        for (const key of info?.keys ?? []) if (key.endsWith(`/${id.toString(16)}`)) keys.push(key);
+      },
+    );
+    this.#leases = new Set(ids);
+    return keys;
+  }
+
+  async #keysIn(targets: readonly KeyRange[], revision: bigint, ids: readonly bigint[] = []): Promise<string[]> {
+    // etcd 3.7 may leave out the lease together with the value. The ids that servers and clients choose are long.
+    const shortIds = new Set(ids.filter((id) => id < 2 ** 32).map((id) => id.toString(16)));
+    const endsWithId = (key: string): boolean => /\/[\da-f]{9,16}$/.test(key) || shortIds.has(key.slice(key.lastIndexOf('/') + 1));
     const keys: string[] = [];
     for (const target of targets) {
-      for await (const kv of this.#client.scan(target, { ...this.#options, revision, keysOnly: true })) {
-        // etcd 3.7 may leave out the lease together with the value. The ids that servers and clients choose are long.
-        if (kv.lease === 0n ? /\/[\da-f]{9,16}$/.test(kv.key) : nameOf(kv) !== undefined) keys.push(kv.key);
-      }
+      for await (const kv of this.#client.scan(target, { ...this.#options, revision, keysOnly: true }))
+        if (kv.lease === 0n ? endsWithId(kv.key) : nameOf(kv) !== undefined) keys.push(kv.key);
     }
     return keys;
   }

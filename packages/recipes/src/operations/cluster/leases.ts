@@ -28,7 +28,8 @@ export async function readLeases(client: Namespace, limit: number, options: Requ
   const { revision } = await client.txn().commit(options);
   let ids: readonly bigint[] = [];
   try {
-    ids = (await client.lease.list(options)).toSorted((one, other) => (one < other ? -1 : 1));
+    // Every key that expires has a lease, and a typed array sorts that many much faster.
+    ids = [...BigInt64Array.from(await client.lease.list(options)).sort()];
     // etcd 3.4.23 tells any user the keys of all leases.
     const parts = await readableParts(client, [''], options);
     const visible = (keys: readonly string[]): readonly string[] => {

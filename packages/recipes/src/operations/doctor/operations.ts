@@ -180,7 +180,7 @@ export class DoctorOperations {
 
   /** @internal */
   async followSurvey(feed: ListingSource): Promise<() => Survey> {
-    // Locks are found by asking about every lease, which would delay the lists that name most applications.
+    // Finding the locks takes a look at every lease or key, which would delay the lists that name most applications.
     const last = this.#sources.find(({ areas }) => areas.includes('locks'));
     const results = await this.#followAll(feed, {}, last);
     return () => this.#surveyOf(results);
