@@ -1,14 +1,31 @@
 /** Feeds that are built from the operations, because no operation provides them directly. */
 
-import type { ChangeList, KeyName, KeySearch, LeaseList, NameKind, NameList, Operations } from '@conclave/recipes/operations';
+import type {
+  ChangeList,
+  KeyName,
+  KeySearch,
+  LeaseList,
+  LeaseSummary,
+  Listing,
+  NameKind,
+  NameList,
+  Operations,
+} from '@conclave/recipes/operations';
 import type { Client, Feed } from '@conclave/sdk';
 import { keyOf } from './calls.ts';
 import type { FeedContext } from './feed.ts';
+import { badRequest } from './refusal.ts';
 import { recipeKinds } from './views/names.ts';
 import { pageRows } from './window.ts';
 
 /** List of changes. It `isPartial` while those of other clients are being looked for. */
 export type History = ChangeList & { readonly isPartial?: boolean };
+
+export interface LeaseTimes {
+  readonly times: Pick<LeaseSummary, 'ttlSeconds' | 'grantedTtlSeconds'> | null;
+  /** Time of the answer, by the dashboard's clock. */
+  readonly at: number;
+}
 
 const leasesEveryMs = 3_000;
 const unusedEveryMs = 5_000;
@@ -76,6 +93,18 @@ export function leasesOf(client: Client, ops: Operations): Feed<LeaseList & { re
     ...(await ops.cluster.leases({ limit: pageRows, signal })),
     at: client.runtime.wall(),
   }));
+}
+
+/** Emits the times of one lease, or null once it has ended. */
+export function leaseOf({ client }: FeedContext, { id }: { readonly id: string }): Feed<Listing & LeaseTimes> {
+  if (!/^-?[\da-f]{1,16}$/.test(`${id}`)) throw badRequest('the id of a lease must be in hex');
+  const number = BigInt.asIntN(64, `${id}`.startsWith('-') ? -BigInt(`0x${id.slice(1)}`) : BigInt(`0x${id}`));
+  return polled(client, leasesEveryMs, async (signal) => {
+    const { revision } = await client.txn().commit({ signal });
+    const info = await client.lease.timeToLive(number, { signal });
+    const times = info === undefined ? null : { ttlSeconds: info.ttlSeconds, grantedTtlSeconds: info.grantedTtlSeconds };
+    return { times, at: client.runtime.wall(), revision: `${revision}`, isSynced: true, problems: [] };
+  });
 }
 
 /** Emits the kinds of recipe that the store has not used so far. Polls for one name of each kind, until it has found one. */

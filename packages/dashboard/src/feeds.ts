@@ -1,7 +1,7 @@
 import type { FlagContext } from '@conclave/recipes';
 import type { ChangeKind, FlagInfo, JobInfo, KeyName, QueueItemFilter, SettingsNames } from '@conclave/recipes/operations';
 import { keyOf } from './calls.ts';
-import { historyOf, leasesOf, mapped, namesOf, onceReady, searchOf, unusedOf } from './derived-feeds.ts';
+import { historyOf, leaseOf, leasesOf, mapped, namesOf, onceReady, searchOf, unusedOf } from './derived-feeds.ts';
 import { live, namedRows, whole } from './feed.ts';
 import { type WithAbsence, withAbsent } from './views/absences.ts';
 import { appsView, appView, hasMainAreas } from './views/apps.ts';
@@ -61,6 +61,7 @@ export const feeds = {
   marks: live(({ ops }) => ops.changes.watch({ limit: marksMax, recordedOnly: true }), marksView),
   webhook: live(webhookOf, whole),
   leases: live(({ client, ops }) => leasesOf(client, ops), whole),
+  lease: live(leaseOf, whole, 0),
   locks: live(({ ops }) => ops.locks.watch(), lockView),
   semaphores: live(({ ops }) => ops.semaphores.watch(), semaphoreView),
   leaders: live(

@@ -6,7 +6,7 @@ import { allKeys, ConclaveError, type Namespace } from '@conclave/sdk';
 import { ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, onTestFinished, test, vi } from 'vitest';
-import { inProcess, wordsOf } from './conclave.ts';
+import { hasTerminal, inProcess, inTerminal, wordsOf } from './conclave.ts';
 import { storeOf } from './small-shop.ts';
 
 const everyByte = Buffer.from(Array.from({ length: 256 }, (_, byte) => byte));
@@ -47,6 +47,22 @@ onEveryTarget('conclave', (target) => {
     const stored = await target.namespace.get('cooldown');
     expect(stored?.value).toBe('first');
     expect((await target.client.lease.timeToLive(stored?.lease ?? 0n))?.grantedTtlSeconds).toBe(600);
+  });
+
+  test('shows the time that is left on a lease, but makes no call for each key of a long list', async () => {
+    const left = /\d+m(\d+s)?/.source;
+    await run('put timed/a on --ttl 10m');
+    await run('put timed/b on');
+    expect((await run('put timed/a off')).stdout).toMatch(new RegExp(`keeps its lease. Time left: ${left}`));
+    expect((await run('get timed/ --prefix')).stdout).toMatch(new RegExp(`LEFT\\n.*timed/a.* ${left}\\n`));
+    expect(await run('get timed/a')).toMatchObject({ stdout: 'off\n', stderr: '' });
+    await Promise.all(Array.from({ length: 20 }, (_, at) => target.namespace.put(`timed/${at}`, '', { ttlSeconds: 600 })));
+    expect((await run('get timed/ --prefix')).stdout).not.toContain('LEFT');
+  });
+
+  test.runIf(hasTerminal)('tells a person how long a key has left', async () => {
+    await run('put timed/seen on --ttl 10m');
+    expect((await inTerminal(['get', 'timed/seen'], storeOf(target)).ended).stdout).toMatch(/Time left on its lease: \d+m/);
   });
 
   test('masks a secret in every command until it is asked for', async () => {

@@ -60,6 +60,12 @@ test('shows the long wait for a lock on its page', async () => {
   await lease.revoke();
 });
 
+test('shows the time that an expiring key has left', async () => {
+  await client.put('cooldowns/ada', '', { ttlSeconds: 3_600 });
+  await show(page, 'keys?key=cooldowns/ada');
+  await page.getByText(/^\d+\smin.* of 1\sh$/).waitFor();
+});
+
 test('finds a name of any recipe from the keyboard', async () => {
   const search = async (shortcut: string, text: string): Promise<void> => {
     await page.keyboard.press(shortcut);

@@ -5,7 +5,7 @@ import { type Command, confirmOptions, dryRunOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, failureOf } from '../failure.ts';
 import { line, table } from '../output/layout.ts';
-import { count, printable, size, tinted } from '../output/text.ts';
+import { count, duration, printable, size, tinted } from '../output/text.ts';
 import { parseDuration, parseLimit, parseRevision } from '../values.ts';
 import {
   bytesOf,
@@ -49,12 +49,15 @@ const namedMax = 10;
 /** Number of events whose secrets are looked up in one go. */
 const batchMax = 500;
 const retryMs = 250;
+/** Number of leases up to which a list shows the time that is left, which takes a call for each. */
+const timedLeasesMax = 20;
 
 export const get: Command<Input & { raw?: boolean; revision?: string; limit: number }> = {
   name: 'get',
   summary: 'Print the value of a key, or list the keys with a prefix',
   details: [
     'Control characters are escaped, a line end is added, and a value that looks secret needs --reveal. Scripts should pass --raw, which gives the exact bytes of any value.',
+    `A list shows the time that is left on its keys' leases, if there are at most ${timedLeasesMax}.`,
   ],
   examples: [
     ['Print a value', 'conclave get shop/products/mug'],
@@ -87,16 +90,18 @@ export const get: Command<Input & { raw?: boolean; revision?: string; limit: num
     const secrets = await secretsOf(input.reveal === true || raw === true ? [] : kvs, cli);
     const entries = kvs.map((kv) => entryOf(kv, secrets));
     if (input.prefix === true) {
+      const left = await timesLeftOf(kvs, cli);
       const rows = entries.map((entry, index) => [
         textOf(kvs[index]?.keyBytes ?? key),
         valueCell(entry),
         size(entry.sizeBytes),
         entry.revision,
         entry.lease,
+        ...(left.size === 0 ? [] : [left.get(kvs[index]?.lease ?? 0n) ?? null]),
       ]);
       cli.show(
         { keys: entries, count: total, hasMore: more, revision: at ?? revision },
-        table(['KEY', 'VALUE', 'SIZE', 'REVISION', 'LEASE'], rows, 'No key has this prefix.'),
+        table(['KEY', 'VALUE', 'SIZE', 'REVISION', 'LEASE', ...(left.size === 0 ? [] : ['LEFT'])], rows, 'No key has this prefix.'),
       );
       if (secrets.isGuess) cli.terminal.warn(guessNote);
       if (more)
@@ -107,7 +112,12 @@ export const get: Command<Input & { raw?: boolean; revision?: string; limit: num
     else if (cli.options.json === true) cli.terminal.printJson(entries[0]);
     else if (entries[0]?.hidden)
       throw new Failure('unconfirmed', secrets.isGuess ? guessNote : `the value of "${textOf(key)}" looks secret: pass --reveal to see it`);
-    else await printValue(kvs[0].valueBytes, raw === true, cli);
+    else {
+      await printValue(kvs[0].valueBytes, raw === true, cli);
+      // A script gets only the value.
+      const [left] = cli.terminal.host.stdout.isTTY === true ? (await timesLeftOf(kvs, cli)).values() : [];
+      if (left !== undefined) cli.terminal.say(tinted('dim', `Time left on its lease: ${left}`));
+    }
   },
 };
 
@@ -168,7 +178,9 @@ export const put: Command<Input & { value?: string; file?: string; ttl?: number;
       if (!sdk.isConclaveError(error) || error.outcome === 'not-applied') await lease?.[Symbol.asyncDispose]();
       throw error;
     }
-    const note = lease !== undefined ? ` It ends in ${lease.ttlSeconds}s.` : old?.lease ? ' It keeps its lease.' : '';
+    const [left] = lease === undefined && old !== undefined ? (await timesLeftOf([old], cli)).values() : [];
+    const kept = left === undefined ? '' : ` It keeps its lease. Time left: ${left}.`;
+    const note = lease === undefined ? kept : ` It ends in ${lease.ttlSeconds}s.`;
     cli.show({ revision }, `${old === undefined ? 'Wrote' : 'Replaced'} "${textOf(key)}" (revision ${revision}).${note}`);
   },
 };
@@ -310,6 +322,20 @@ function entryOf({ key, keyBytes, valueBytes, modRevision, createRevision, versi
     version: Number(version),
     lease: lease === 0n ? null : BigInt.asUintN(64, lease).toString(16),
   };
+}
+
+/** Returns the time that is left on each lease of the keys. Returns none for `--json`, and if the keys have too many leases. */
+async function timesLeftOf(kvs: readonly KeyValue[], cli: Context): Promise<ReadonlyMap<bigint, string>> {
+  const ids = [...new Set(kvs.map(({ lease }) => lease))].filter((id) => id !== 0n);
+  if (cli.options.json === true || ids.length > timedLeasesMax) return new Map();
+  const { lease } = await cli.connect();
+  const leftOf = (id: bigint): Promise<string> =>
+    lease.timeToLive(id, cli.request).then(
+      (info) => (info === undefined || info.ttlSeconds < 1 ? '0s' : duration(info.ttlSeconds * 1_000)),
+      // The command has done its work, and must not fail because of this note.
+      () => 'unknown',
+    );
+  return new Map(await Promise.all(ids.map(async (id) => [id, await leftOf(id)] as const)));
 }
 
 async function printValue(bytes: Uint8Array, isRaw: boolean, { terminal }: Context): Promise<void> {

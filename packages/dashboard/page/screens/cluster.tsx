@@ -1,12 +1,12 @@
 import { Charts } from '../charts.tsx';
-import { clock, now, useFeed, type View } from '../connection.ts';
+import { useFeed, type View } from '../connection.ts';
 import { FindingsAbout } from '../findings.tsx';
-import { count, duration, elapsed, number, size } from '../format.ts';
+import { count, elapsed, number, size } from '../format.ts';
 import { Badge, Card, Detail, Facts, Heading, Loaded, Meter, Muted, Time } from '../parts.tsx';
 import { linkTo } from '../place.ts';
 import type { Screen } from '../screen.ts';
-import { useValue } from '../state.ts';
 import { Table } from '../table.tsx';
+import { TimeLeft } from '../time-left.tsx';
 
 export const clusterScreen: Screen = {
   title: 'Cluster',
@@ -176,7 +176,6 @@ function Machines({ cluster: { machines = [] } }: { cluster: View<'cluster'> }) 
 }
 
 function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
-  useValue(clock);
   return (
     <Table
       label="Leases"
@@ -185,17 +184,7 @@ function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
       empty="No leases. Locks, elections and registrations take one."
       columns={[
         { title: 'Lease', kind: 'name', cell: ({ id }) => <code>{id}</code> },
-        {
-          title: 'Expires in',
-          cell: ({ ttlSeconds, grantedTtlSeconds }) => {
-            const leftMs = Math.max(0, ttlSeconds * 1_000 - Math.max(0, now() - at) + 999);
-            return (
-              <Meter total={grantedTtlSeconds} parts={[['info', Math.floor(leftMs / 1_000)]]}>
-                {duration(leftMs)} <Muted>of {duration(grantedTtlSeconds * 1_000)}</Muted>
-              </Meter>
-            );
-          },
-        },
+        { title: 'Expires in', cell: (lease) => <TimeLeft {...lease} at={at} /> },
         {
           title: 'Keys',
           cell: ({ keys: [first], keyCount }) =>

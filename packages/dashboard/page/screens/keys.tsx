@@ -8,6 +8,7 @@ import { Badge, Card, Code, Empty, Facts, Heading, Loaded, Muted, Notice } from 
 import { linkTo, linkWith, usePlace } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { Search, Table, Toggle } from '../table.tsx';
+import { TimeLeft } from '../time-left.tsx';
 
 const example = `import { connect } from '@conclave/sdk';
 const client = await connect('127.0.0.1:2379');
@@ -230,6 +231,7 @@ function Key({ name }: { name: KeyName }) {
   const versions = (answer.value?.versions ?? []).map((one) => revealed?.versions.find(({ revision }) => revision === one.revision) ?? one);
   const [latest] = versions;
   const current = latest?.isDeleted ? undefined : latest;
+  const lease = useFeed('lease', current?.lease ? { id: current.lease } : undefined).value;
   const canWrite = useCanWrite();
   const reveal = () => (revealed ? setRevealed(undefined) : call('keys.reveal', name).then(setRevealed, tellError));
   const tools = (
@@ -264,6 +266,7 @@ function Key({ name }: { name: KeyName }) {
                     Writes: number(current.version),
                     Size: size(current.sizeBytes),
                     Lease: current.lease ? <a href={linkTo('cluster')}>{current.lease}</a> : 'none',
+                    ...(lease?.times && { 'Expires in': <TimeLeft {...lease.times} at={lease.at} /> }),
                   }}
                 />
                 <div class="body">
@@ -402,7 +405,8 @@ function Delete({ name, current }: { name: KeyName; current: KeyVersion }) {
 }
 
 function Caution({ name, current }: { name: string; current: KeyVersion | undefined }) {
-  if (current?.lease) return <Notice tone="warning">This key has a lease, so a running program owns it, for example as a lock.</Notice>;
+  if (current?.lease)
+    return <Notice tone="warning">This key has a lease. It expires by itself, or a running program owns it, for example as a lock.</Notice>;
   return name.startsWith('conclave/') ? (
     <Notice tone="warning">
       This key belongs to a recipe. A change here is neither validated nor recorded, so prefer the recipe’s own screen.
