@@ -4,8 +4,9 @@
 //   --before 00a60365          measures this commit instead of the last release; puts, gets, ranges and locks must keep 0.9 of its rates
 //   --etcd PATH                default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that build.sh builds
 //   --subjects ours,etcd       of ours, before, etcd
-//   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000)
-//   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, locks, replace, memory, rest, start, embedded
+//   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000), leases (three members, 1,000)
+//   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, locks, replace, memory, rest, start, embedded,
+//                              expiring (500 keys a second that expire after 200 s)
 //   --scale 0.05               multiplies the numbers of keys and puts; the puts then no longer fill whole cycles
 //   --rounds 7 --ms 1000       number and length of the short turns: gets, locks, replace. Ranges take 3, warm-ups 4, `paced` 15, `rest` 60
 //   --passes 1                 number of the long turns: puts, paced, compaction, compacting, start
@@ -64,12 +65,12 @@ function putGoals(mode: string): Plan['goals'] {
   };
 }
 
-const plans: Readonly<Record<'large' | 'small' | 'three', Plan>> = {
+const plans: Readonly<Record<'large' | 'small' | 'three' | 'leases', Plan>> = {
   large: {
     members: 1,
     keys: 1_000_000,
     cycles: 3,
-    rows: rowNames.filter((row) => row !== 'rest' && row !== 'embedded'),
+    rows: rowNames.filter((row) => row !== 'rest' && row !== 'embedded' && row !== 'expiring'),
     goals: {
       ...putGoals(''),
       ...putGoals(', compacting'),
@@ -113,6 +114,7 @@ const plans: Readonly<Record<'large' | 'small' | 'three', Plan>> = {
       'read and replace 2 KB, a second': { floor: 1, aim: 1.5, isMinimum: true },
     },
   },
+  leases: { members: 3, keys: keysMin, cycles: 1, rows: ['expiring'], goals: {} },
 };
 
 export async function benchKeys(options: Options): Promise<unknown> {
@@ -124,12 +126,12 @@ export async function benchKeys(options: Options): Promise<unknown> {
     passes: positive(options, 'passes', 1),
   };
   const asked = chosen(options, 'rows', rowNames);
-  const scenes = chosen(options, 'scenes', ['large', 'small', 'three'])
+  const scenes = chosen(options, 'scenes', ['large', 'small', 'three', 'leases'])
     .map((name) => ({ ...plans[name], rows: plans[name].rows.filter((row) => asked.includes(row)) }))
     .filter(({ rows }) => rows.some((row) => row !== 'memory' && row !== 'rest'));
   if (scenes.length === 0)
     refuse(
-      'the scenes have none of these rows. The scene large has all but rest and embedded; memory and rest need another row as their load',
+      'the scenes have none of these rows. The scene large has all but rest, embedded and expiring; memory and rest need another row as their load',
     );
   const subjects = subjectsOf(options);
   const load = buildGo('load');
@@ -152,7 +154,7 @@ export async function benchKeys(options: Options): Promise<unknown> {
     };
     const stores: Store[] = [];
     for (const subject of subjects) stores.push(await Store.open(subject, { members, keys, load, dir, keep }));
-    await measure({ stores, rows, cycles, cyclePuts: Math.ceil(cyclePuts * scale), ...turns, record });
+    await measure({ stores, rows, cycles, cyclePuts: Math.ceil(cyclePuts * scale), ttlSeconds: Math.ceil(200 * scale), ...turns, record });
     for (const store of stores) await store[Symbol.asyncDispose]();
   }
   console.log(`\n${table.toString()}`);

@@ -1,5 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { embeddedStart } from './embedded-start.ts';
+import { expiringKeys } from './expiring.ts';
 import type { Cost, Order, Store } from './store.ts';
 
 export const rowNames = [
@@ -16,6 +17,7 @@ export const rowNames = [
   'rest',
   'start',
   'embedded',
+  'expiring',
 ] as const;
 
 export type RowName = (typeof rowNames)[number];
@@ -27,6 +29,8 @@ export interface Scene {
   /** Puts in which our server writes all deferred index entries once, and the number of such cycles to measure. */
   readonly cyclePuts: number;
   readonly cycles: number;
+  /** Time of a key in the row `expiring`. */
+  readonly ttlSeconds: number;
   /** Number and length of the short turns. */
   readonly rounds: number;
   readonly ms: number;
@@ -70,6 +74,7 @@ export async function measure(scene: Scene): Promise<void> {
     for (const store of scene.stores) scene.record(store, { 'anonymous memory at rest, MB': store.memoryBytes / 1e6 });
   }
   if (has('start')) await inLongTurns(scene, (store) => start(scene, store));
+  if (has('expiring')) for (const store of scene.stores) scene.record(store, await expiringKeys(store, scene.ttlSeconds));
   if (has('embedded')) for (let round = 0; round < scene.rounds; round++) for (const store of scene.stores) embedded(scene, store);
 }
 

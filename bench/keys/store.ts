@@ -64,6 +64,7 @@ const settleMsMax = 300_000;
 /** The members of one subject, filled with keys, and their load generator. */
 export class Store implements AsyncDisposable {
   readonly subject: Subject;
+  readonly endpoints: readonly string[];
   /** Versions that puts have replaced since the last compaction. */
   replacedVersions = 0;
   /** Latest and highest sum of the members' anonymous memory. */
@@ -83,8 +84,8 @@ export class Store implements AsyncDisposable {
     this.subject = subject;
     this.#dir = mkdtempSync(join(options.dir, 'data-'));
     this.#clientPorts = clientPorts;
-    const endpoints = clientPorts.map((port) => `127.0.0.1:${port}`);
-    const load = spawn(options.load, [String(options.keys), ...endpoints], { stdio: ['pipe', 'pipe', 'inherit'] });
+    this.endpoints = clientPorts.map((port) => `127.0.0.1:${port}`);
+    const load = spawn(options.load, [String(options.keys), ...this.endpoints], { stdio: ['pipe', 'pipe', 'inherit'] });
     this.#load = load;
     this.#outcomes = createInterface({ input: load.stdout })[Symbol.asyncIterator]();
     process.on('exit', this.#remove);

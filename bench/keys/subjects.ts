@@ -7,6 +7,8 @@ import { etcdBinary, serverScript } from '@conclave/testkit';
 export interface Subject {
   readonly name: string;
   readonly command: readonly string[];
+  /** Path of the command `conclave` that examines it. */
+  readonly cli: string;
   /** Path of the module that exports `startServer`. */
   readonly library?: string;
   /** Time without writes after which the server has begun all work that it deferred. */
@@ -16,6 +18,7 @@ export interface Subject {
 const root = resolve(import.meta.dirname, '../..');
 export const cacheDir: string = join(root, '.cache', 'bench');
 export const ourIdleMs = 6_000;
+const cliPath = 'packages/cli/bin/conclave.js';
 const libraryPath = 'packages/server/dist/index.js';
 
 /** Returns the path of a Go program of this folder, after building it if it is outdated. */
@@ -24,13 +27,19 @@ export function buildGo(program: 'etcd' | 'load'): string {
 }
 
 export function ourSubject(nodeFlags: readonly string[]): Subject {
-  return { name: 'ours', command: [process.execPath, ...nodeFlags, serverScript()], library: join(root, libraryPath), idleMs: ourIdleMs };
+  return {
+    name: 'ours',
+    command: [process.execPath, ...nodeFlags, serverScript()],
+    cli: join(root, cliPath),
+    library: join(root, libraryPath),
+    idleMs: ourIdleMs,
+  };
 }
 
 export function etcdSubject(path: string | undefined): Subject {
   const binary = path ?? etcdBinary('3.7', 'etcd') ?? buildGo('etcd');
   const version = /etcd Version: (\S+)/.exec(output(binary, '--version'))?.[1];
-  return { name: `etcd-${version}`, command: [binary], idleMs: 500 };
+  return { name: `etcd-${version}`, command: [binary], cli: join(root, cliPath), idleMs: 500 };
 }
 
 /** Builds a commit with its own build script and today's dependencies, so that it runs as it was shipped. */
@@ -58,6 +67,7 @@ export function earlierSubject(commit: string): Subject {
   return {
     name: basename(tree),
     command: [process.execPath, join(tree, 'packages/server/bin/conclave-server.js')],
+    cli: join(tree, cliPath),
     library: join(tree, libraryPath),
     idleMs: ourIdleMs,
   };

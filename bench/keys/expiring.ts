@@ -1,0 +1,82 @@
+/** Measures a store that holds 100,000 expiring keys. Their load comes from our SDK, which gives each key a lease. */
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { lock } from '@conclave/recipes';
+import { type Client, connect } from '@conclave/sdk';
+import { median } from '../figures.ts';
+import type { Store } from './store.ts';
+
+const keysPerSecond = 500;
+const lockTtlSeconds = 10;
+const rounds = 3;
+
+/** @param ttlSeconds - time of each key, and of the warm-up that fills the store */
+export async function expiringKeys(store: Store, ttlSeconds: number): Promise<Record<string, number>> {
+  await using client = await connect({ endpoints: store.endpoints, deadlineMs: 60_000 });
+  const idleDoctorSeconds = await medianOf(() => doctorSeconds(store));
+  const stop = new AbortController();
+  const writing = write(client, ttlSeconds, stop.signal);
+  try {
+    await Promise.race([sleep(1_000 * ttlSeconds), writing]);
+    const startedAt = performance.now();
+    const [lateSeconds, { cpuUs }] = await store.costOf(() => medianOf(() => lockLateSeconds(client)));
+    return {
+      'live leases': (await client.lease.list()).length,
+      'CPU of all members, % of a core': cpuUs / 10 / (performance.now() - startedAt),
+      'anonymous memory of all members, MB': store.memoryBytes / 1e6,
+      "a dead holder's lock is free after its TTL, s": lateSeconds,
+      'doctor before the load, s': idleDoctorSeconds,
+      'doctor, s': await medianOf(() => doctorSeconds(store)),
+    };
+  } finally {
+    stop.abort();
+    await writing;
+    // The remaining keys would expire during the turn of the next subject.
+    await store.stop('SIGTERM');
+  }
+}
+
+async function write(client: Client, ttlSeconds: number, signal: AbortSignal): Promise<void> {
+  const startedAt = performance.now();
+  const pending = new Set<Promise<unknown>>();
+  const errors: unknown[] = [];
+  for (let sent = 0; !signal.aborted && errors.length === 0; await sleep(10)) {
+    while (sent < ((performance.now() - startedAt) * keysPerSecond) / 1_000) {
+      const written: Promise<unknown> = client
+        .put(`cooldowns/${sent++}`, '', { ttlSeconds })
+        .catch((error: unknown) => errors.push(error))
+        .finally(() => pending.delete(written));
+      pending.add(written);
+    }
+  }
+  await Promise.all(pending);
+  if (errors.length > 0) throw errors[0];
+}
+
+/** A lease that nobody renews stands for a holder that has died. */
+async function lockLateSeconds(client: Client): Promise<number> {
+  const endsAt = performance.now() + 1_000 * lockTtlSeconds;
+  const lease = await client.lease.grant({ ttlSeconds: lockTtlSeconds, keepAlive: false });
+  await client.put(`report/${lease.id.toString(16)}`, '', { lease });
+  return await lock(client, 'report', () => (performance.now() - endsAt) / 1_000);
+}
+
+async function doctorSeconds({ subject, endpoints }: Store): Promise<number> {
+  const startedAt = performance.now();
+  const doctor = spawn(process.execPath, [subject.cli, 'doctor', '--json', '--endpoints', endpoints.join()], { stdio: 'pipe' });
+  let output = '';
+  doctor.stdout.on('data', (chunk) => (output += chunk));
+  doctor.stderr.pipe(process.stderr);
+  await once(doctor, 'close');
+  const { checks } = JSON.parse(output) as { checks: readonly { readonly state: string; readonly isTimedOut?: true }[] };
+  if (checks.some(({ state, isTimedOut }) => state === 'skipped' || isTimedOut))
+    throw new Error(`the doctor could not check ${subject.name}: ${output}`);
+  return (performance.now() - startedAt) / 1_000;
+}
+
+async function medianOf(measure: () => Promise<number>): Promise<number> {
+  const figures: number[] = [];
+  while (figures.length < rounds) figures.push(await measure());
+  return median(figures);
+}
