@@ -1,8 +1,10 @@
+import { compileFunction } from 'node:vm';
 import { lock, tryLock } from '@conclave/recipes';
-import { type Client, json, type Middleware, put, putIfAbsent } from '@conclave/sdk';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, get, json, key, type Middleware, put, putIfAbsent, type WatchEvent } from '@conclave/sdk';
 import { pause } from '@conclave/sdk/internal';
 import { cluster, type TestCluster } from '@conclave/testing';
-import { captureWarnings, eventually } from '@conclave/testkit';
+import { BlockChecklist, captureWarnings, eventually, readBlocks } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 
@@ -27,14 +29,31 @@ onEveryTarget('keys that expire', (target) => {
     expect((await client.lease.list()).filter((id) => !before.has(id))).toEqual([stored?.lease]);
   });
 
-  test('stay after a lost response, which rejects with an unknown outcome', async () => {
+  test('count as written after a lost response', async () => {
     const loseTxn: Middleware = (call, next) => {
       if (call.method === 'Txn') proxy.loseResponse();
       next();
     };
     const { proxy, client } = await target.throughProxy({ namespace: target.space, deadlineMs: 60_000, middleware: [loseTxn] });
-    await expect(putIfAbsent(client, 'lost', '', { ttlSeconds: 600 })).rejects.toMatchObject({ outcome: 'unknown' });
+    expect(await putIfAbsent(client, 'lost', '', { ttlSeconds: 600 })).toBe(true);
     expect(await client.get('lost')).toBeDefined();
+  });
+
+  test('do not make the list of locks ask about every lease', async () => {
+    const methods: string[] = [];
+    const note: Middleware = ({ method }, next) => {
+      methods.push(method);
+      next();
+    };
+    const client = await target.connect({ deadlineMs: 60_000, middleware: [note] });
+    const leases = await Promise.all(Array.from({ length: 600 }, () => client.lease.grant({ ttlSeconds: 600, keepAlive: false })));
+    await Promise.all(leases.map((lease, at) => client.put(`${target.space}many/${at}`, '', { lease })));
+    const held = await lock(client, `${target.space}beside`);
+    const { locks } = await operations(client).locks.list();
+    await held.release();
+    await Promise.all(leases.map((lease) => lease.revoke()));
+    expect(locks.map(({ name }) => name)).toContain(`${target.space}beside`);
+    expect(methods).not.toContain('LeaseTimeToLive');
   });
 
   test('are renewed by hand until the server no longer has the lease', async () => {
@@ -118,6 +137,135 @@ describe('in virtual time', () => {
     const writer = await clientWith(async () => other.put('key', '', { lease: (await other.lease.list())[0] }));
     expect(await store.run(putIfAbsent(writer, 'key', '', { ttlSeconds: 60 }))).toBe(true);
     expect(await exists('key')).toBe(true);
+  });
+
+  test('under lost responses, late requests and releases, each true is one write, and no false hides one', async () => {
+    const leader = await store.leader();
+    const changes = store.record<WatchEvent>(other.watch('seat'));
+    const results = new Map<string, boolean | string>();
+    const faults = [
+      () => store.disconnect(client),
+      () => {
+        // The request reaches the leader after its connection has broken.
+        store.pause(leader);
+        store.runtime.timer(20, () => store.disconnect(client));
+        store.runtime.timer(300, () => store.resume(leader));
+      },
+    ];
+    for (const [at, fault] of faults.entries()) {
+      for (const releaseMs of [undefined, 5, 50, 350]) {
+        for (let faultMs = 0; faultMs < 8; faultMs += 0.5) {
+          const id = `${at}/${releaseMs}/${faultMs}`;
+          const writer = await clientWith(async () => {
+            store.runtime.timer(faultMs, () => fault());
+            if (releaseMs !== undefined)
+              store.runtime.timer(releaseMs, () => void other.delete('seat').then(() => other.put('seat', 'next')));
+          });
+          client = writer;
+          results.set(id, await store.run(putIfAbsent(writer, 'seat', id, { ttlSeconds: 600 }).catch(({ outcome }) => outcome)));
+          await store.advance(3_000);
+          await store.run(other.delete('seat'));
+          await store.run(writer.close());
+        }
+      }
+    }
+    const allowed: Record<string, number[]> = { true: [1], false: [0], 'not-applied': [0], unknown: [0, 1] };
+    for (const [id, result] of results)
+      expect(allowed[`${result}`], `${id} is ${result}`).toContain(changes.values.filter(({ value }) => value === id).length);
+    // Without a release, only a write that has had no effect stays unknown.
+    const hidden = [...results].filter(([id, result]) => id.includes('undefined') && result === 'unknown');
+    expect(changes.values.filter(({ value }) => hidden.some(([id]) => id === value))).toEqual([]);
+    expect([...results.values()]).toEqual(expect.arrayContaining([true, 'unknown']));
+  });
+
+  test('an stm keeps the time of a key with ignoreLease', async () => {
+    await store.run(client.put('count', '1', { ttlSeconds: 60 }));
+    await store.run(client.stm(async (tx) => tx.put('count', `${Number(await tx.get('count')) + 1}`, { ignoreLease: true })));
+    const lease = await store.run(client.lease.grant({ ttlSeconds: 60, keepAlive: false }));
+    await store.run(
+      client.stm((tx) => {
+        tx.put('new', '1', { lease });
+        tx.put('new', '2', { ignoreLease: true });
+      }),
+    );
+    expect((await store.run(other.get('count')))?.value).toBe('2');
+    expect((await store.run(other.get('new')))?.value).toBe('2');
+    await store.advance(61_000);
+    expect(await exists('count')).toBe(false);
+    expect(await exists('new')).toBe(false);
+  });
+
+  test('the list of locks asks about the leases if there are far more keys', async () => {
+    const methods: string[] = [];
+    const lister = await store.client({ middleware: [({ method }, next) => void (methods.push(method) && next())] });
+    await store.run(Promise.all(Array.from({ length: 501 }, (_, at) => client.put(`timed/${at}`, '', { ttlSeconds: 600 }))));
+    for (let batch = 0; batch < 100; batch++) {
+      const puts = Array.from({ length: 100 }, (_, at) => put(`plain/${batch}/${at}`, ''));
+      await store.run(
+        client
+          .txn()
+          .then(...puts)
+          .commit(),
+      );
+    }
+    await store.run(lock(client, 'report'));
+    expect((await store.run(operations(lister).locks.list())).locks).toMatchObject([{ name: 'report' }]);
+    expect(methods).toContain('LeaseTimeToLive');
+  });
+
+  describe('the patterns of the guide', () => {
+    /** Returns a function of the guide that uses this client. */
+    function documented<T>(name: string, client: Client): T {
+      const block = new BlockChecklist(readBlocks('docs/guides/expiring-keys.md')).containing(`async function ${name}`);
+      const code = block.slice(block.indexOf('async function'), block.indexOf('console.log'));
+      return compileFunction(`${code}\nreturn ${name};`, [], { contextExtensions: [{ client, get, key, put, putIfAbsent }] })() as T;
+    }
+    const handlerOf = (client: Client) => documented<(id: string, work: () => Promise<string>) => Promise<unknown>>('handleOnce', client);
+    const counterOf = (client: Client) => documented<(user: string) => Promise<number>>('countFailure', client);
+
+    test('50 concurrent requests do the work once, and later ones get its result', async () => {
+      let runs = 0;
+      const request = () => handlerOf(client)('7', () => pause(store, 1_000).then(() => `result ${++runs}`));
+      const results = await store.run(Promise.all(Array.from({ length: 50 }, request)));
+      expect(results.filter((result) => result !== undefined)).toEqual(['result 1']);
+      expect(await store.run(request())).toBe('result 1');
+      await store.advance(3_600_000);
+      expect(await store.run(request())).toBe('result 1');
+    });
+
+    test('a request runs again after its worker has died', async () => {
+      void handlerOf(client)('7', () => new Promise(() => store.crash(client)));
+      await store.advance(1_000);
+      const repeat = () => store.run(handlerOf(other)('7', async () => 'second'));
+      expect(await repeat()).toBeUndefined();
+      await store.advance(30_000);
+      expect(await repeat()).toBe('second');
+    });
+
+    test('a worker that outlasts its claim returns the result that was stored first', async () => {
+      const slow = handlerOf(client)('7', () => pause(store, 40_000).then(() => 'slow'));
+      await store.advance(35_000);
+      expect(await store.run(handlerOf(other)('7', async () => 'quick'))).toBe('quick');
+      expect(await store.run(slow)).toBe('quick');
+    });
+
+    test('the counter is exact with 50 concurrent callers, and ends with its window', async () => {
+      const counts = await store.run(Promise.all(Array.from({ length: 50 }, (_, at) => counterOf(at % 2 === 0 ? client : other)('ada'))));
+      expect(counts.toSorted((one, next) => one - next)).toEqual(Array.from({ length: 50 }, (_, at) => at + 1));
+      await store.advance(50_000);
+      expect(await store.run(counterOf(client)('ada'))).toBe(51);
+      await store.advance(11_000);
+      expect(await store.run(counterOf(client)('ada'))).toBe(1);
+    });
+
+    test('the counter opens a new window if the key expires between its read and its write', async () => {
+      await store.run(counterOf(other)('ada'));
+      await store.advance(59_000);
+      const slow = await clientWith(() => pause(store, 2_000));
+      expect(await store.run(counterOf(slow)('ada'))).toBe(1);
+      await store.advance(61_000);
+      expect(await exists('cart/failures/ada')).toBe(false);
+    });
   });
 
   test('the lease of a lost race is revoked although the caller gives up and closes its client', async () => {

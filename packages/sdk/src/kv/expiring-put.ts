@@ -6,7 +6,7 @@ import { isRetryable } from '../errors/is-retryable.ts';
 import type { Lease } from '../lease/lease.ts';
 import type { Namespace } from '../namespace.ts';
 import { PolicyView } from '../policy/policy-view.ts';
-import { waitUntil } from '../timing/wait-until.ts';
+import { pause, waitUntil } from '../timing/wait-until.ts';
 import { key as keyOf } from './comparison.ts';
 import { type ExpiryOptions, get, type HeldLease, hasLease, hasTtl, type PutOptions, put, type WriteOptions } from './operation.ts';
 import type { PutResult } from './result.ts';
@@ -14,6 +14,9 @@ import { assertTtl, copyOfBytes, type Key, toBytes, toValueBytes, typeOf, type V
 
 /** Options of {@link putIfAbsent}. */
 export interface PutIfAbsentOptions extends ExpiryOptions, Pick<PutOptions, 'lease'>, RequestOptions {}
+
+/** Pauses before the reads that look for a write whose response was lost. Together they outlast an election. */
+const lookUpPausesMs = [0, 100, 400, 1_500];
 
 const putIfAbsentOptions = new KnownOptions<PutIfAbsentOptions>('putIfAbsent', {
   ttlSeconds: true,
@@ -26,8 +29,9 @@ const putIfAbsentOptions = new KnownOptions<PutIfAbsentOptions>('putIfAbsent', {
  * Writes a key unless it exists. Returns true if this call wrote it, and false if it existed. A key that exists keeps its value and
  * its time. The user needs the permission to read and to write the key.
  *
- * If the response is lost, the call rejects with the outcome `unknown`. A second call could then return false because of the first,
- * so store an id of the writer as the value if you need to tell them apart.
+ * If the response is lost, a call with `ttlSeconds` looks for its own write, and returns true if it finds it. Otherwise the call rejects
+ * with the outcome `unknown`. A second call could then return false because of the first, so store an id of the writer as the value if you
+ * need to tell them apart.
  *
  * @throws ConclaveError `invalid-argument`, `permission-denied`, `unavailable`, `deadline-exceeded`, …
  * @example
@@ -63,10 +67,33 @@ export async function putIfAbsent(
   // Most attempts during a cooldown are refused. This read spares each of them a grant and a revocation.
   if ((await client.list(keyBytes, { countOnly: true, ...rest() })).count > 0) return false;
   return await underNewLease(client, given.ttlSeconds, rest, async (lease) => {
-    const result = await putUnder(lease).else(get(keyBytes)).commit(rest());
-    // A proxy may have sent the request twice, and then the first copy wrote the key.
-    return result.succeeded || result[0]?.lease === lease.id;
+    try {
+      const result = await putUnder(lease).else(get(keyBytes)).commit(rest());
+      // A proxy may have sent the request twice, and then the first copy wrote the key.
+      return result.succeeded || result[0]?.lease === lease.id;
+    } catch (error) {
+      // The write is not sent again: a late copy could bring back a key that was deleted.
+      if (isRetryable(error) && error.outcome === 'unknown' && (await appearsUnder(client, { key: keyBytes, lease }, rest))) return true;
+      throw error;
+    }
   });
+}
+
+/** Returns whether the key is seen with the lease. Reads it several times while it is absent, because the write may still be under way. */
+async function appearsUnder(
+  client: Namespace,
+  { key, lease }: { readonly key: Key; readonly lease: HeldLease },
+  rest: () => RequestOptions,
+): Promise<boolean> {
+  for (const pauseMs of lookUpPausesMs) {
+    const { deadlineMs = Number.POSITIVE_INFINITY, signal } = rest();
+    if (pauseMs >= deadlineMs) break;
+    await pause(client, pauseMs, signal);
+    // The caller gets the error of the write, which says more than that of the read.
+    const found = await client.list(key, rest()).catch(() => undefined);
+    if (found?.count !== 0) return found?.kvs[0]?.lease === lease.id;
+  }
+  return false;
 }
 
 /** Implements `put` with the option `ttlSeconds`. */

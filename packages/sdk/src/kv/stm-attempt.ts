@@ -97,10 +97,13 @@ export class StmAttempt implements StmTransaction {
     return BigInt(kv?.modRevision ?? 0);
   }
 
-  put(key: Key, value: Value, options?: Pick<PutOptions, 'lease'>): void {
+  put(key: Key, value: Value, options?: Pick<PutOptions, 'lease' | 'ignoreLease'>): void {
     const wireKey = this.#key(key);
     refuseOnce(options);
-    const requestPut = toPutRequest(this.#prefix, key, value, options);
+    const given = toPutRequest(this.#prefix, key, value, options);
+    // Only the last write of a key is sent, so it must carry the lease that an earlier one of this body has chosen.
+    const earlier = given.ignoreLease === true ? this.#writes.get(nameOf(wireKey))?.operation.requestPut : undefined;
+    const requestPut = earlier === undefined ? given : { ...given, lease: earlier.lease, ignoreLease: earlier.ignoreLease };
     this.#writes.set(nameOf(wireKey), { key: wireKey, value: requestPut.value, operation: { requestPut } });
   }
 

@@ -35,8 +35,11 @@ export interface StmTransaction {
   getBytes(key: Key): Promise<Uint8Array | undefined>;
   /** Returns the revision of the last write to the key, ignoring writes of this body; 0 if the key does not exist. */
   modRevision(key: Key): Promise<bigint>;
-  /** Writes a key when the transaction commits. Nothing is sent before. */
-  put(key: Key, value: Value, options?: Pick<PutOptions, 'lease'>): void;
+  /**
+   * Writes a key when the transaction commits. Nothing is sent before. A key that expires becomes permanent, unless you pass a `lease` or
+   * `ignoreLease`. With `ignoreLease`, the key must exist, so read it first.
+   */
+  put(key: Key, value: Value, options?: Pick<PutOptions, 'lease' | 'ignoreLease'>): void;
   /** Deletes a key when the transaction commits. */
   delete(key: Key): void;
 }

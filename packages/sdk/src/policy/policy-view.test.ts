@@ -421,7 +421,7 @@ test('rejects arguments of the wrong kind', async () => {
   expect(() => withPolicy(view as never, again())).toThrow('has a policy already');
   expect(await failure(view.put('k', 'v', 60 as never))).toMatchObject({ code: 'invalid-argument' });
   const cyclic: Record<string, unknown> = {};
-  cyclic.self = cyclic;
+  cyclic['self'] = cyclic;
   expect(await failure(withPolicy(client, again(0)).put('k', cyclic as never))).toMatchObject({ code: 'invalid-argument' });
   expect(await failure(putIfAbsent(client, 'k', cyclic as never))).toMatchObject({ code: 'invalid-argument' });
 });

@@ -94,7 +94,7 @@ export class Watch<T = WatchEvent> extends Feed<T> {
     if (outlets.length === 0) throw invalidArgument('the watch has no subscription');
     const limit = new TimeLimit(this.#plan.hub.engine, options);
     const revisions = await Promise.all(outlets.map(({ source }) => source.requestProgress(options)));
-    await limit.until(Promise.all(outlets.map((outlet) => (outlet.hasUndelivered ? outlet.delivered() : undefined))));
+    await limit.until(Promise.all(outlets.filter(({ hasUndelivered }) => hasUndelivered).map((outlet) => outlet.delivered())));
     return BigInt(Math.min(...revisions));
   }
 
