@@ -106,6 +106,15 @@ test('once rejects with the outcome unknown after its time limit', async () => {
   expect(await s.ended).toMatchObject({ code: 'job-timeout', outcome: 'unknown' });
 });
 
+test('a body of lead that keeps returning starts at most every 250 ms after its warning', async () => {
+  const starts: number[] = [];
+  await using s = await running(loops['lead']!, async (_, client) => void starts.push(client.runtime.monotonic()));
+  await s.store.advance(4_000);
+  const gaps = starts.slice(5).map((at, index) => at - starts[index + 4]!);
+  expect(Math.min(...gaps)).toBeGreaterThanOrEqual(250);
+  expect(gaps.length).toBeGreaterThan(10);
+});
+
 test.for([
   { bodyMs: 50, count: 1 },
   { bodyMs: 500, count: 0 },

@@ -115,7 +115,12 @@ export async function lead(
     client.runtime.log.warn({ err: error, election: name }, 'a campaign failed; campaigning again');
     return true;
   };
-  const checkedBody = warningOfReturns(client, body);
+  const { checkedBody, pauseMsOf } = limitingReturns(client, body);
+  const rest = async (delayMs: number): Promise<void> => {
+    pausing = controllerUnder(signal);
+    if (!isStopped()) await pause(client, delayMs, pausing.signal);
+    pausing.release();
+  };
   const stand = (until: AbortSignal): Promise<Leadership> =>
     retry(client, { signal: until }, () => elect({ client, name, onEntered }, { ...options, signal: until }), mayRetry);
   const isSessionClosed = (): boolean => options.session?.state?.state === 'closed';
@@ -130,6 +135,7 @@ export async function lead(
       try {
         leadership = await (health === undefined ? stand(signal) : health.campaign(signal, stand));
         if (leadership !== undefined) await term(leadership, checkedBody, { signal, client, health });
+        if (pauseMsOf() > 0) await rest(pauseMsOf());
       } catch (error) {
         // Errors of the body are not inspected, because they may come from other calls or other elections.
         if (leadership === undefined) {
@@ -141,9 +147,7 @@ export async function lead(
         await onError(error);
         if (isClosing) return;
         hasFailed = false;
-        pausing = controllerUnder(signal);
-        if (!isStopped()) await pause(client, campaignAgainMs, pausing.signal);
-        pausing.release();
+        await rest(campaignAgainMs);
       }
     }
   } finally {
@@ -161,11 +165,12 @@ export async function lead(
   }
 }
 
-/** Wraps a body, and warns once if it keeps returning immediately. */
-function warningOfReturns({ runtime }: Namespace, body: LeadBody): LeadBody {
+/** Wraps a body, and warns once if it keeps returning immediately. From then on, `pauseMsOf` keeps its starts apart. */
+function limitingReturns({ runtime }: Namespace, body: LeadBody): { readonly checkedBody: LeadBody; pauseMsOf(this: void): number } {
   let immediateTerms = 0;
-  return async (leadership) => {
-    const startedAt = runtime.monotonic();
+  let startedAt = 0;
+  const checkedBody: LeadBody = async (leadership) => {
+    startedAt = runtime.monotonic();
     const result = await body(leadership);
     if (immediateTerms === immediateTermsMax) return result;
     immediateTerms = leadership.isHeld && runtime.monotonic() - startedAt < immediateMs ? immediateTerms + 1 : 0;
@@ -176,6 +181,7 @@ function warningOfReturns({ runtime }: Namespace, body: LeadBody): LeadBody {
     }
     return result;
   };
+  return { checkedBody, pauseMsOf: () => (immediateTerms === immediateTermsMax ? startedAt + immediateMs - runtime.monotonic() : 0) };
 }
 
 interface TermOptions {
