@@ -177,6 +177,38 @@ describe.each(['last', 'all'] as const)('with missed: %s', (missed) => {
   });
 });
 
+/** A step is a minute and an action: a pattern starts a process, `stop` crashes the oldest one that runs, and `drop` the newest. */
+test.each<[rule: string, steps: string, ran: number[]]>([
+  ['1: a missed time of the old pattern is made up', '0.5 1; 0.6 stop; 2.5 30', [1]],
+  ['1: the new pattern does not apply to the past', '0.5 30; 0.6 stop; 2.5 1', []],
+  ['1: patterns of equal density both keep their rule', '0.5 1; 0.6 stop; 2.5 2', [1]],
+  ['1: a denser pattern keeps its times if the new one has missed none', '0.5 *; 0.6 stop; 3.5 30', [1, 2, 3]],
+  ['2: a paused pattern loses its times', '0.5 *; 0.6 pause; 0.7 stop; 3.5 30; 3.6 resume', []],
+  ['2: a canary loses its times', '0.1 30; 0.6 *; 0.7 drop; 1.5 30', []],
+  ['3: a paused typo is counted by the new pattern', '0.5 *; 0.6 pause; 0.7 stop; 9.5 */4; 9.6 resume', [4, 8]],
+  ['3: a stopped typo is counted by the new pattern', '0.5 *; 0.6 stop; 9.5 */4', [4, 8]],
+  ['3: a sparser pattern is not counted by the new one', '0.5 */4; 0.6 stop; 9.5 *', [4, 8]],
+  ['4: a withdrawn canary does not take a missed time', '0.5 3; 1 45; 1.3 drop; 1.4 stop; 4.5 3', [3]],
+  ['4: a pattern that has run is not dropped by a return', '0.5 3; 0.6 stop; 0.7 1,4; 1.5 stop; 4.5 3', [1, 4]],
+  ['5: a rollback in a pause gets its times back', '0.5 1; 0.6 pause; 0.7 stop; 1.5 30; 1.6 stop; 2.5 1; 2.6 resume', [1]],
+  ['5: the next correction takes them again', '0.5 1; 0.6 pause; 0.7 stop; 1.5 30; 1.6 stop; 1.7 1; 1.8 stop; 2.5 30; 2.6 resume', []],
+])('rule %s', async (_, steps, ran) => {
+  await using f = await fleet('all');
+  const running: Awaited<ReturnType<typeof f.join>>[] = [];
+  let at = 0;
+  for (const step of steps.split('; ')) {
+    const [time, action = ''] = step.split(' ');
+    at = Number(time);
+    await f.advanceTo(at);
+    if (action === 'stop') await running.shift()?.crashAt(at);
+    else if (action === 'drop') await running.pop()?.crashAt(at);
+    else if (action === 'pause' || action === 'resume') await f.c.run(running.at(-1)!.job[action]());
+    else running.push(await f.join(at, action));
+  }
+  await f.advanceTo(at + 0.3);
+  expect(f.ran).toEqual(ran);
+});
+
 test.each([
   ['one pattern', '30', 1],
   ['two patterns', '40', 12],

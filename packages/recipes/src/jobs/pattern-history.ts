@@ -28,19 +28,20 @@ export class PatternHistory {
   }
 
   /**
-   * Takes the former patterns from the keys. If the stored pattern is another one, it ends at the start of this process.
+   * Takes the former patterns from the keys, by the rule in "A change of the pattern" of DESIGN.md.
    *
    * @param hasOlderProcess - whether a process from before the stored definition still runs
    */
   start({ record, definition, former, pause }: StoredJob, startedAt: number, hasOlderProcess: boolean): void {
-    if (record === undefined || definition === undefined) return;
     // A job with a date runs once. Making up for its old date would run a postponed job early, and twice.
-    if (isDate(definition) && isDate(this.#own)) return;
+    if (record === undefined || definition === undefined || (isDate(definition) && isDate(this.#own))) return;
     const last = lastOf(record);
-    // A pattern that was paused, or that the running processes did not follow, may be a mistake that this start corrects.
-    const isWithdrawn = (pause !== undefined || hasOlderProcess) && (this.#timetable.after(last) ?? Number.POSITIVE_INFINITY) > startedAt;
-    const from = isWithdrawn ? startedAt : (former.at(-1)?.to ?? last);
-    const replaced = isSamePattern(definition, this.#own) ? [] : [{ ...definition, from, to: startedAt }];
+    const missed = firstIn({ timetable: this.#timetable, from: last, to: startedAt }, last);
+    const isWithdrawn = (pause !== undefined || hasOlderProcess) && missed === undefined;
+    const isTooDense = missed !== undefined && this.#timetable.withPattern(definition)?.isDenserThan(this.#timetable, missed);
+    const isReturn = former.slice(-1).some((one) => one.to > last && isSamePattern(one, this.#own));
+    const isDropped = isTooDense || isReturn || isSamePattern(definition, this.#own);
+    const replaced = isDropped ? [] : [{ ...definition, from: isWithdrawn ? startedAt : (former.at(-1)?.to ?? last), to: startedAt }];
     // In a pause, a rollback gives a withdrawn pattern its times back, and the next correction withdraws them again.
     const earlier = former.map((one, at) => {
       if (pause === undefined) return one;
@@ -48,9 +49,8 @@ export class PatternHistory {
       return isWithdrawn && isSamePattern(one, definition) ? { ...one, from: one.to } : one;
     });
     const periods = [...earlier, ...replaced]
-      .map((one) => ({ ...one, to: Math.min(one.to, startedAt) }))
-      .filter(({ to }) => to > last)
-      .map((one) => ({ ...one, timetable: this.#timetable.withPattern(one) }));
+      .map((one) => ({ ...one, to: Math.min(one.to, startedAt), timetable: this.#timetable.withPattern(one) }))
+      .filter(({ to }) => to > last);
     const awaitsRollback = (one: FormerPattern & Period): boolean =>
       pause !== undefined &&
       one.from === one.to &&

@@ -64,6 +64,13 @@ export class Timetable {
     return answer.next;
   }
 
+  /** Returns whether it has three times after `time`, up to the next time of the other timetable. */
+  isDenserThan(other: Timetable, time: number): boolean {
+    let third: number | undefined = time;
+    for (let count = 0; count < 3 && third !== undefined; count++) third = this.after(third);
+    return third !== undefined && third <= (other.after(time) ?? time);
+  }
+
   /** Returns the latest time after `from` and up to `to`; undefined if there is none. */
   latest(from: number, to: number): number | undefined {
     let found = this.after(from);
