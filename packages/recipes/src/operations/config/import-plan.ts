@@ -21,6 +21,7 @@ import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import type { Problem } from '../../core/operations/listing.ts';
 import { aBoolean, aRevision, type Rules } from '../../core/options.ts';
 import { checkImport } from './import-check.ts';
+import { adviceWithoutReports, overridden } from './import-reach.ts';
 import { listed, outlastDeadReports, progressIn, rewritesOf } from './import-verdict.ts';
 import { type Difference, differencesOf, writesOf } from './import-writes.ts';
 import { isExplicit, isNullDocument, placesIn, readImportedFile, type SettingsFile } from './imported-file.ts';
@@ -191,9 +192,10 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
   );
   if (differences.some(({ now }) => now === undefined)) warnings.push(...layer.unknownSecrets);
   warnings.push(...check.warnings);
+  warnings.push(...overridden(layer, { leaves: wait ? leaves : written, changed: written }));
   if (isUnattended)
     warnings.push(
-      `no process that reads ${subjectOf(place)} reports, so none confirms the file${options.prune === true ? ', and nothing is pruned until one does' : ''}: run the service with the option report`,
+      `no process that reads ${subjectOf(place)} reports, so none confirms the file${options.prune === true ? ', and nothing is pruned until one does' : ''}: ${await adviceWithoutReports(client, place, options)}`,
     );
   const trial = trialAgainst(writes, place, stored);
   if (trial !== undefined) warnings.push(trial.message);

@@ -1,8 +1,8 @@
 // Tests of the imports of a pipeline, in virtual time.
-import { config } from '@conclave/recipes';
+import { type ConfigOptions, config } from '@conclave/recipes';
 import { operations, type SettingsImportOptions } from '@conclave/recipes/operations';
 import { cluster } from '@conclave/testing';
-import { expect, onTestFinished, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { z } from 'zod';
 
 const currency = z.string().refine((code) => code !== 'YEN', 'no such currency');
@@ -28,7 +28,7 @@ async function setUp(first = euros) {
     begin,
     load,
     stored: async () => (await c.run(ops.config.export('cart'))).text.trim(),
-    async start(schema: z.ZodType<object> = price, options: { report?: { jsonSchema: null }; secret?: string[] } = {}) {
+    async start(schema: z.ZodType<object> = price, options: Partial<Omit<ConfigOptions<typeof schema>, 'schema'>> = {}) {
       const client = await c.client({ log: false, identity: { application: 'cart', host: 'web', pid: ++pid } });
       const settings = await c.run(config(client, 'cart', { schema, report: true, ...options }));
       const seen: object[] = [];
@@ -215,4 +215,38 @@ test('protects a change that the journal lacks after taking back its replacement
   await c.run(client.put('conclave/config/1/service/default/cart/amount', '5'));
   await expect(load(yen, { overwrite: true })).rejects.toMatchObject(failure(/taken back/));
   await expect(load(corrected)).rejects.toMatchObject(failure(/amount/, 'conflict'));
+});
+
+test.for([
+  { end: 'crashes', warnings: [expect.stringMatching(/^cart on web, pid 2 stopped reporting during the import/)] },
+  { end: 'closes', warnings: [] },
+])('an import names a process that $end before it answers only if that is a crash', async ({ end, warnings }) => {
+  const { c, begin, start } = await setUp();
+  await start();
+  const slow = await start(hesitant().schema);
+  const imported = begin(corrected);
+  await c.advance(8_000);
+  if (end === 'crashes') c.crash(slow.client);
+  else void slow.client.close();
+  expect((await c.run(imported)).warnings).toEqual(warnings);
+});
+
+test('an import names the processes in which a variable or the value of an instance wins', async () => {
+  const { c, ops, load, start } = await setUp();
+  vi.stubEnv('PRICE', '5');
+  onTestFinished(() => void vi.unstubAllEnvs());
+  await start();
+  await start(price, { env: { PRICE: 'amount' } });
+  await start(price, { instance: 'b' });
+  await c.run(ops.config.set({ service: 'cart', instance: 'b' }, 'currency', 'CHF'));
+  expect((await load(euros)).warnings.toSorted()).toEqual([
+    expect.stringMatching(/^amount: the variable PRICE wins over the file in cart on web, pid 2:/),
+    expect.stringMatching(/^currency: the layer instance wins over the file in cart on web, pid 3:/),
+  ]);
+});
+
+test('an import names the environments of the processes if none has its own', async () => {
+  const { load, start } = await setUp();
+  await start(price.partial(), { environment: 'production' });
+  expect((await load(corrected)).warnings).toContainEqual(expect.stringContaining('have the environment production'));
 });

@@ -24,6 +24,7 @@ import { checkChange, type SettingsCheck } from './change-check.ts';
 import { previewChange } from './change-preview.ts';
 import { planOf, settingChanges, writeChecked } from './editing.ts';
 import { fileRules, planImport, type SettingsFileOptions, type SettingsImport } from './import-plan.ts';
+import { lostProcesses } from './import-reach.ts';
 import { awaitVerdict } from './import-verdict.ts';
 import type { SettingsFile } from './imported-file.ts';
 import { type ExportedSettings, LayerContent } from './layer-content.ts';
@@ -315,7 +316,8 @@ export class ConfigOperations {
       const result = { ...preview, revision: `${revision}` };
       if (wait !== true || layer.processes.length === 0) return result;
       const written = { layer, leaves, writes, rewritten, revision, answered: () => this.wait(target, { revision, signal }) };
-      return { ...result, progress: await awaitVerdict(client, written, { ...checked, ...authorship }) };
+      const progress = await awaitVerdict(client, written, { ...checked, ...authorship });
+      return { ...result, progress, warnings: [...result.warnings, ...(await lostProcesses(client, layer, progress))] };
     } catch (error) {
       throw withCaller(error);
     }
