@@ -53,24 +53,18 @@ describe('AutoCompactor', () => {
     ]);
   });
 
-  it('keeps the last hours, and compacts every hour', async () => {
-    const { runtime, compacted } = running('periodic', 2 * hour);
-    await runtime.advance(4 * hour + minute);
-    // At 2:06 the revision of 0:06, and so on.
-    expect(compacted.map(({ at, revision }) => [at, at - revision])).toEqual([
-      [126, 119],
-      [186, 119],
-    ]);
-  });
-
-  it('compacts once per retention if that is less than an hour', async () => {
-    const { runtime, compacted } = running('periodic', 10 * minute);
-    await runtime.advance(32 * minute);
-    expect(compacted.map(({ at, revision }) => [at, at - revision])).toEqual([
-      [11, 9],
-      [21, 9],
-      [31, 9],
-    ]);
+  it.for([
+    { minutes: 10, stepMinutes: 1 },
+    { minutes: 65, stepMinutes: 6 },
+    { minutes: 120, stepMinutes: 6 },
+  ])('keeps the last $minutes minutes, and compacts every $stepMinutes', async ({ minutes, stepMinutes }) => {
+    const { runtime, compacted } = running('periodic', minutes * minute);
+    await runtime.advance(4 * hour);
+    // The revision n is the current one from the minute n - 1 on.
+    const ages = compacted.map(({ at, revision }) => at - (revision - 1));
+    expect(Math.min(...ages)).toBeGreaterThanOrEqual(minutes);
+    expect(Math.max(...ages)).toBeLessThan(minutes + stepMinutes);
+    expect(new Set(compacted.slice(1).map(({ at }, index) => at - compacted[index]!.at))).toEqual(new Set([stepMinutes]));
   });
 
   it('compacts only on the leader, and a new leader knows which revision to compact', async () => {
@@ -86,7 +80,7 @@ describe('AutoCompactor', () => {
   it('retries soon after a failure', async () => {
     const { runtime, compacted, world } = running('periodic', 10 * minute);
     world.failures = 2;
-    await runtime.advance(14 * minute);
+    await runtime.advance(13.5 * minute);
     expect(compacted.map(({ at }) => at)).toEqual([13]);
   });
 

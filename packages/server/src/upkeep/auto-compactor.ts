@@ -13,25 +13,25 @@ export interface AutoCompactorOptions {
 
 /** Milliseconds between compactions in mode `revision`. */
 const revisionModeIntervalMs = 5 * 60 * 1000;
-/** Maximum milliseconds between compactions in mode `periodic`. */
+/** Longest period of mode `periodic`, in milliseconds. */
 const periodMaxMs = 60 * 60 * 1000;
-/** Times per period at which mode `periodic` records the revision, and retries a failed compaction. */
+/** Times per period at which mode `periodic` records the revision and compacts. */
 const recordsPerPeriod = 10;
 
 /**
  * Compacts history that is older than the retention. The leader proposes a normal compaction, so all members drop the same
- * history. Intervals are those of etcd.
+ * history.
  *
  * Mode `revision` keeps the newest `autoCompactionRetention` revisions and compacts every five minutes. Mode `periodic` keeps the
  * revisions of the last `autoCompactionRetention` milliseconds. For that, every member records its revision ten times per period
- * (the retention, but at most an hour), so a new leader knows which revision to compact.
+ * (the retention, but at most an hour), so a new leader knows which revision to compact. The leader compacts at each record. etcd does
+ * that once a period, which keeps up to twice the history, and removes half of it in one burst.
  */
 export class AutoCompactor {
   readonly #options: AutoCompactorOptions;
   /** Recorded revisions of mode `periodic`, oldest first. */
   readonly #records: number[] = [];
   readonly #retries: RetryLog;
-  #lastCompactionAt: number;
   #lastRevision = 0;
   #timer: Timer | undefined;
   #isStopped = false;
@@ -39,7 +39,6 @@ export class AutoCompactor {
   constructor(options: AutoCompactorOptions) {
     this.#options = options;
     this.#retries = new RetryLog(options.runtime, 'could not compact the history; retrying later');
-    this.#lastCompactionAt = options.runtime.monotonic();
     if (options.settings.autoCompactionRetention > 0) this.#arm();
   }
 
@@ -53,12 +52,9 @@ export class AutoCompactor {
     this.#timer = this.#options.runtime.timer(this.#intervalMs, () => this.#check(), { background: true });
   }
 
-  get #periodMs(): number {
-    return Math.min(this.#options.settings.autoCompactionRetention, periodMaxMs);
-  }
-
   get #intervalMs(): number {
-    return this.#options.settings.autoCompactionMode === 'revision' ? revisionModeIntervalMs : this.#periodMs / recordsPerPeriod;
+    const { autoCompactionMode, autoCompactionRetention } = this.#options.settings;
+    return autoCompactionMode === 'revision' ? revisionModeIntervalMs : Math.min(autoCompactionRetention, periodMaxMs) / recordsPerPeriod;
   }
 
   #check(): void {
@@ -74,12 +70,12 @@ export class AutoCompactor {
   }
 
   #beyondPeriod(): number | undefined {
-    const { runtime, settings, mvcc } = this.#options;
-    const kept = Math.floor(settings.autoCompactionRetention / this.#intervalMs) + 1;
+    const { settings, mvcc } = this.#options;
+    // Rounds up, so that the oldest record is at least as old as the retention. The margin absorbs an error of the division.
+    const kept = Math.ceil(settings.autoCompactionRetention / this.#intervalMs - 1e-9) + 1;
     this.#records.push(mvcc.revision);
     if (this.#records.length > kept) this.#records.shift();
-    const isDue = this.#records.length === kept && runtime.monotonic() - this.#lastCompactionAt >= this.#periodMs;
-    return isDue ? this.#records[0] : undefined;
+    return this.#records.length === kept ? this.#records[0] : undefined;
   }
 
   async #compact(revision: number): Promise<void> {
@@ -90,7 +86,6 @@ export class AutoCompactor {
       if (applied.kind === 'failed' && mvcc.compactRevision < revision) throw applied.error;
       this.#retries.reset();
       this.#lastRevision = revision;
-      this.#lastCompactionAt = runtime.monotonic();
       runtime.log.info({ revision }, 'compacted history older than the retention');
     } catch (error) {
       this.#retries.failed(error, { revision });
