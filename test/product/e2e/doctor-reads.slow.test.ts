@@ -3,15 +3,16 @@ import { once } from 'node:events';
 import { type AddressInfo, createServer, connect as dial, type Socket } from 'node:net';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
-import { startServer } from '@conclave/server';
+import { type ServerOptions, startServer } from '@conclave/server';
 import { etcdBinary, eventually, freePort, launchEtcd } from '@conclave/testkit';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
+import { inProcess } from '../cli/conclave.ts';
 
 const patient = { deadlineMs: 60_000 };
 
 /** Starts a server behind a proxy that passes gRPC, and hands a request for a page to `onPage`. Returns the proxy's address. */
-async function proxied(onPage: (socket: Socket, pass: () => void) => void): Promise<string> {
-  const server = await startServer({ listen: '127.0.0.1:0', log: false });
+async function proxied(onPage: (socket: Socket, pass: () => void) => void, options?: ServerOptions): Promise<string> {
+  const server = await startServer({ listen: '127.0.0.1:0', log: false, ...options });
   const sockets: Socket[] = [];
   const proxy = createServer((near) => {
     sockets.push(near);
@@ -44,7 +45,19 @@ async function clientAt(address: string) {
   return client;
 }
 
+test("a store is healthy behind a proxy that lists only itself, as etcd's does", async () => {
+  await using client = await clientAt(await proxied((_, pass) => pass()));
+  client.cluster.members = async () => [{ id: 0n, name: 'proxy', peerUrls: [], clientUrls: [], isLearner: false }];
+  expect(await operations(client).cluster.status(patient)).toMatchObject({ health: 'healthy', members: [{ role: 'leader' }] });
+});
+
 describe('the metrics of a member', () => {
+  test('stop "members add" if they never answer, because the machines may run conclave serve', async () => {
+    const address = await proxied(() => undefined, { advertise: ['http://127.0.0.1:1'] });
+    const words = ['members', 'add', 'm2', 'http://127.0.0.1:1', '--dry-run', '--timeout', '5s', '--url', address];
+    expect((await inProcess(words).ended).stderr).toMatch(/nothing was changed: timed out/);
+  });
+
   test.for([
     ['never answer', () => undefined],
     ['stop halfway', (socket: Socket): void => void socket.write('HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n#')],

@@ -29,6 +29,10 @@ const add: Command<{ name: string; peerUrls: string[]; voter?: boolean }> = {
   async run({ name, peerUrls, voter = false }, cli) {
     const status = await readMembers(cli);
     if (isServe(status)) return await liftRemoval(cli, status, { name, peerUrls, voter });
+    // Only the metrics show whether the machines run conclave serve, which would take the new member for the lift of a removal.
+    const late = status.problems.find(({ code, message }) => code === 'timed-out' && message.includes('the metrics of'));
+    if (late !== undefined && status.members.every(({ release }) => release === null))
+      throw new Failure('unavailable', `nothing was changed: ${late.message}`);
     const { members } = status;
     const taken = members.find((member) => member.name === name || member.peerUrls.some((url) => peerUrls.includes(url)));
     if (taken !== undefined) {

@@ -123,7 +123,9 @@ export class StatusReader {
 
   async #listMembers(poll: StatusPoll, within: RequestOptions): Promise<ListFailure | null> {
     try {
-      this.#members = await this.#client.cluster.members({ ...within, serializable: true });
+      const members = await this.#client.cluster.members({ ...within, serializable: true });
+      // etcd's gRPC proxy lists only itself, with the id 0.
+      this.#members = members.length > 0 && members.every(({ id }) => id === 0n) ? await poll.strangers() : members;
       return null;
     } catch (error) {
       if (!isConclaveError(error) || ownErrors.test(error.code)) throw error;

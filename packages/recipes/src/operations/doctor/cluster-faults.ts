@@ -17,6 +17,8 @@ const historyMax = 10_000;
 /** Share of the quota from which any other history is reported, if it has more revisions than the cure keeps. */
 const historyWarning = 0.5;
 const historyMin = 1_000;
+/** Size from which a store that was never compacted is reported. etcd then needs about 150 MiB of memory, and small containers end soon. */
+const uncompactedBytesMax = 64 * 1_024 ** 2;
 const fittingRetention = 'A retention of 1h in 2 GiB fits 200 locks a second whose names never repeat.';
 
 export function examineCluster(status: ClusterStatus): Examination {
@@ -259,12 +261,14 @@ function willFillQuota(member: MemberInfo, kept: number, discarded: number): boo
   const quota = quotaOf(member);
   const isNeverCompacted = discarded === 0 && kept >= historyMax;
   if (autoCompaction === 'size' || (autoCompaction === 'retention' && (discarded > 0 || quota === null))) return false;
+  // No compaction shrinks a store that consists of its current keys.
+  const isMostlyHistory = keys === null ? discarded === 0 : kept > 2 * keys;
+  const isLarge = discarded === 0 && autoCompaction !== 'retention' && (sizeInUseBytes ?? 0) >= uncompactedBytesMax;
+  if (isLarge && kept > historyMin && isMostlyHistory) return true;
   if (quota === null) return isNeverCompacted;
   if (isNeverCompacted && autoCompaction === 'none') return true;
   // A store that compacts regularly soon discards more revisions than it keeps.
   if (autoCompaction === null && kept <= discarded) return false;
-  // No compaction shrinks a store that consists of its current keys.
-  const isMostlyHistory = keys === null ? discarded === 0 : kept > 2 * keys;
   return (sizeInUseBytes ?? 0) >= historyWarning * quota && (isNeverCompacted || (kept > historyMin && isMostlyHistory));
 }
 

@@ -203,6 +203,12 @@ describe('the cluster', () => {
     expect(byKind({ sizeInUseBytes: 49 }, '2')).toEqual([[], [], [], []]);
     expect(byKind({ keys: 20_000 }, '2')).toEqual([[], [], [], []]);
     expect(byKind({ role: 'follower' }, '0')).toEqual([[], history, history, history]);
+    // The memory of a small container ends long before the quota.
+    const large = { quotaBytes: 2 ** 31, sizeInUseBytes: 64 * 2 ** 20 };
+    expect(byKind(large, '0')).toEqual([[], [], history, history]);
+    expect(byKind({ ...large, sizeInUseBytes: 63 * 2 ** 20 }, '0')).toEqual([[], [], history, []]);
+    expect(byKind({ ...large, keys: 20_000 }, '0')).toEqual([[], [], history, []]);
+    expect(byKind(large, '2')).toEqual([[], [], [], []]);
     // Transactions write many keys in one revision.
     expect(byKind({ keys: 20_000 }, '0')).toEqual([[], history, history, history]);
     // An etcd that compacts regularly, and a store on which the cure has just run.
