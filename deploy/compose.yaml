@@ -8,6 +8,8 @@ x-conclave: &conclave
   restart: unless-stopped
   user: "1000:1000"
   read_only: true
+  # `conclave import -` copies its input there.
+  tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   secrets: [cluster.secret]

@@ -149,6 +149,14 @@ onEveryTarget('conclave', (target) => {
     expect(await contentOf(target.namespace)).toEqual([]);
   });
 
+  test('names the folder if it cannot copy the input of an import', async () => {
+    using dir = new ScratchDir('import');
+    const missing = join(dir.path, 'missing');
+    for (const name of ['TMPDIR', 'TEMP']) vi.stubEnv(name, missing);
+    const ended = await run('import - --yes', '{"key":"a","value":"1"}\n').finally(() => vi.unstubAllEnvs());
+    expect(ended).toMatchObject(fails(2, `to the folder ${missing}`));
+  });
+
   test('names a key that is too large for the store before it imports any', async () => {
     const lines = ['1', 'x'.repeat(3_000_000), '3'].map((value, at) => JSON.stringify({ key: `k${at}`, value }));
     for (const line of ['import -', 'import - --dry-run'])

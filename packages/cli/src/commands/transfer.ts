@@ -134,13 +134,20 @@ async function openInput(file: string, cli: Context): Promise<FileHandle> {
   try {
     const given = file === '-' ? undefined : await open(file);
     if (given !== undefined && (await given.stat()).isFile()) return given;
-    const folder = await mkdtemp(join(tmpdir(), 'conclave-import-'));
-    const copy = await open(join(folder, 'input'), 'w+', 0o600).finally(() => rmSync(folder, { recursive: true, force: true }));
+    const unwritable = (error: unknown): never => {
+      const cause = `cannot copy the input to the folder ${tmpdir()}: ${fileProblemOf(error)}`;
+      throw new Failure('usage', cause, 'Set TMPDIR to a folder with room for the input, or pass a file.');
+    };
+    const folder = await mkdtemp(join(tmpdir(), 'conclave-import-')).catch(unwritable);
+    const copy = await open(join(folder, 'input'), 'w+', 0o600)
+      .catch(unwritable)
+      .finally(() => rmSync(folder, { recursive: true, force: true }));
     const { addAbortSignal } = await import('node:stream');
     for await (const chunk of addAbortSignal(cli.signal, (given?.createReadStream() ?? cli.terminal.host.stdin) as Readable))
-      await copy.appendFile(chunk);
+      await copy.appendFile(chunk).catch(unwritable);
     return copy;
   } catch (error) {
+    if (error instanceof Failure) throw error;
     throw cli.signal.aborted
       ? new Interruption('nothing was written')
       : new Failure('usage', `cannot read ${file}: ${fileProblemOf(error)}`);
