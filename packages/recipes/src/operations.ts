@@ -118,6 +118,7 @@ export type { CounterInfo, CounterList, CounterOperations } from './operations/c
 export type { Area, Check, Diagnosis, Finding, Notice } from './operations/doctor/finding.ts';
 export type { DoctorOperations } from './operations/doctor/operations.ts';
 export type { ElectionInfo, ElectionList, LeaderOperations } from './operations/election/operations.ts';
+export type { CheckedFlagImport, FlagFileOptions } from './operations/flags/import-check.ts';
 export type {
   EvaluatorInfo,
   FlagChangeOptions,

@@ -1,7 +1,7 @@
 // Takes a team through a month with the lines and the roles of the guide "From git to production", on `conclave serve` and on etcd.
 import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { config, flags } from '@conclave/recipes';
+import { config, type FlagDefaults, flags } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { blocksOf, etcdBinary, eventually, launchEtcd, ScratchDir, ServeCluster, systemHas } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
@@ -54,12 +54,12 @@ class Shell {
   }
 }
 
-async function startCart(url: string, shape: z.ZodRawShape) {
-  const client = await connect(url, { deadlineMs: 60_000, log: false });
+async function startCart(url: string, shape: z.ZodRawShape, defaults: FlagDefaults) {
+  const client = await connect(url, { deadlineMs: 60_000, log: false, identity: { application: 'cart' } });
   onTestFinished(() => client.close());
   const schema = z.object({ limit: z.number().max(100), login: z.string().optional(), ...shape });
   const settings = await config(client, 'cart', { schema, secret: ['login'], report: true });
-  const shop = await flags(client, 'shop');
+  const shop = await flags(client, 'shop', { defaults, report: true });
   await eventually('the report', () => settings.state.isReported);
   return { client, settings, shop };
 }
@@ -74,11 +74,12 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   await shell.run('CART=$(conclave access add cart --namespace production)', 0, asRoot);
 
   let shape: z.ZodRawShape = { http: z.object({ timeoutMs: z.number() }) };
+  let defaults: FlagDefaults = { 'dark-mode': false, 'page-size': 10, 'new-checkout': false };
   let cart: Awaited<ReturnType<typeof startCart>> | undefined;
   await using _last = { [Symbol.asyncDispose]: async () => await cart?.client.close() };
   shell.deploy = async () => {
     const old = cart;
-    cart = await startCart(`${shell.env['CART']}`, shape);
+    cart = await startCart(`${shell.env['CART']}`, shape, defaults);
     await old?.settings.close();
     await old?.client.close();
   };
@@ -107,6 +108,7 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   shape = { carrier: z.string() };
   writeFileSync(settingsFile, 'carrier: ship.example\nlimit: 20\n');
   edit(flagsFile, '  page-size: 20\n', '');
+  defaults = { 'dark-mode': false, 'new-checkout': false };
   expect(await shell.run(review)).toContain('http.timeoutMs: 800 → (none)');
   expect(await shell.run(pipeline)).not.toContain('warning');
   expect(await shell.run(drift)).toMatch(/login is not in the file.* config unset service\/default\/cart login/);
@@ -167,6 +169,66 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   expect(await shell.run(pipeline)).not.toContain('warning');
   expect(cart?.settings.value).toMatchObject({ limit: 30, currency: 'JPY' });
 
+  // The imports of settings are left out from here on, because each takes seconds.
+  const withoutSettings = (block = ''): string => block.replaceAll(/^conclave config .*\n/gm, '');
+  const ofFlags = withoutSettings(pipeline);
+
+  // A kill switch that is written as `off`, and the commit after it.
+  const hasFlag = (name: string, value: unknown) =>
+    eventually(`${name} is ${value}`, () => cart?.shop.list({}).find((one) => one.name === name)?.evaluation?.value === value);
+  edit(flagsFile, 'dark-mode: true', 'dark-mode: off');
+  const refusal = /flags.yaml, line 2: dark-mode: its type is string, but cart declares it as boolean: write false/;
+  expect(await shell.run(withoutSettings(review), 2)).toMatch(refusal);
+  expect(await shell.run(ofFlags, 2)).toMatch(refusal);
+  await hasFlag('dark-mode', true);
+  edit(flagsFile, 'off', 'false');
+  expect(await shell.run(ofFlags)).not.toContain('warning');
+  await hasFlag('dark-mode', false);
+
+  // A new flag with its code, a misspelling of it, and the commit after that.
+  const earlierDefaults = defaults;
+  defaults = { ...earlierDefaults, 'fee-percent': 2 };
+  edit(flagsFile, 'flags:', 'flags:\n  fee-percent: 3');
+  expect(await shell.run(ofFlags)).not.toContain('warning');
+  edit(flagsFile, 'fee-percent: 3', 'fee-precent: 4');
+  expect(await shell.run(ofFlags, 2)).toMatch(/line 2: fee-precent: no application declares it \(did you mean "fee-percent"/);
+  await hasFlag('fee-percent', 3);
+  edit(flagsFile, 'precent', 'percent');
+  await shell.run(ofFlags);
+  await hasFlag('fee-percent', 4);
+  await hasFlag('fee-precent', undefined);
+
+  // A renamed flag, and the rollback of that commit.
+  for (const [old, name] of [['fee-percent', 'surcharge'] as const, ['surcharge', 'fee-percent'] as const]) {
+    defaults = { ...earlierDefaults, [name]: 2 };
+    edit(flagsFile, old, name);
+    expect(await shell.run(ofFlags)).not.toContain('warning');
+    await hasFlag(name, 4);
+    await hasFlag(old, undefined);
+  }
+
+  // A second application is deployed after its flag, while the commit also retires a flag.
+  defaults = earlierDefaults;
+  edit(flagsFile, 'fee-percent: 4', 'banner: Sale ends soon');
+  expect(await shell.run(ofFlags, 2)).toContain('add it to the list "undeclared"');
+  const [exemption] = `${blocksOf(page, ['yaml'])[2]}`.split('\n');
+  edit(flagsFile, 'flags:', `${exemption}\nflags:`);
+  await shell.run(ofFlags);
+  await hasFlag('fee-percent', undefined);
+  const web = await connect(`${shell.env['CART']}`, { deadlineMs: 60_000, identity: { application: 'web' } });
+  await flags(web, 'shop', { defaults: { banner: '' }, report: true });
+  edit(flagsFile, `${exemption}\n`, '');
+  expect(await shell.run(ofFlags)).not.toContain('warning');
+
+  // That application is retired, and its report must not keep the name from getting another type.
+  await web.close();
+  defaults = { ...earlierDefaults, banner: false };
+  edit(flagsFile, 'Sale ends soon', 'true');
+  const [, deletion] = /if web is retired, run "([^"]+)"/.exec(await shell.run(ofFlags, 2)) ?? [];
+  await shell.run(`${deletion} --yes`);
+  await shell.run(ofFlags);
+  await hasFlag('banner', true);
+
   // The other sections. Only the soak is shortened.
   edit(settingsFile, 'limit: 30', 'limit: 40\nregion: eu');
   expect(await shell.run(staged?.replace('--soak 1m', '--soak 0s'))).toContain('Stage 2 of 2');
@@ -179,6 +241,8 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
 }
 
 test('the guide has no line that overrides a check, and no block without a test', () => {
+  const [settingsBefore, flagsBefore, settingsAfter, flagsAfter] = `${pipeline}`.match(/(?<=\.yaml ).*/g) ?? [];
+  expect([flagsBefore, flagsAfter]).toEqual([settingsBefore, settingsAfter]);
   expect(blocksOf(page, ['sh']).join()).not.toMatch(/--force|--overwrite/);
   expect(otherBlocks).toEqual([]);
 });

@@ -1,24 +1,16 @@
 import type { FlagContext, FlagDefinition, PlainFlag } from '@conclave/recipes';
-import type { FlagImport, FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
+import type { FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, exitCodes, Failure, failureOf, nearest, notFound } from '../failure.ts';
+import { assertPermitted, Failure, failureOf, nearest, notFound } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
-import {
-  audienceSentence,
-  differenceLines,
-  evaluations,
-  flagDetails,
-  hiddenDifference,
-  manualChangeWarning,
-  overview,
-  summaryLine,
-} from '../output/flags.ts';
+import { differenceLines, evaluations, flagDetails, hiddenDifference, overview, summaryLine } from '../output/flags.ts';
 import { details, type View } from '../output/layout.ts';
 import { brief, count, jsonText, shellWord } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
-import { adoptEqualValues, historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
+import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
+import { type FlagImportInput, importFlags } from './flag-import.ts';
 import {
   type Attribute,
   contextOf,
@@ -324,83 +316,30 @@ const undo: Command<{ project: string; flag?: string; revision?: string }> = {
   },
 };
 
-const importFile: Command<{ project: string; file: string; prune?: boolean; protectManual?: boolean; exitCode?: boolean }> = {
+const importFile: Command<FlagImportInput> = {
   name: 'import',
   summary: 'Write the flags of a file of flagd, in one transaction',
   details: [
     'It asks if a flag is changed, killed or removed, and warns if that replaces a change that no import has made. If one flag is invalid, nothing is written. "conclave flags undo" takes the whole import back.',
     'In place of a definition, a flag may have a boolean, a number or a text, or "rollout" with the options of that function.',
+    'With --wait, every flag must have a type that an application declares, or be in the list "undeclared" of the file. If nobody declares anything, it warns and prunes nothing.',
   ],
   examples: [['See what an import would change', 'conclave flags import shop flags.json --dry-run']],
   arguments: { ...projectArgument, '<file>': 'JSON or YAML, or - for the standard input' },
   options: {
     '--prune': 'Also remove the flags that the file lacks',
+    '--wait': 'Check the file against the flags that applications declare, and protect changes made by hand',
+    '--allow-new': 'With --wait, accept names that nobody declares, for code that is deployed next',
+    '--overwrite': 'With --wait, also replace flags whose last change was no import',
+    '--force': 'With --wait, write although the check fails',
     '--protect-manual': 'Write nothing if the import would replace a change made by hand',
     ...exitCodeOption,
     ...reasonOption,
     ...confirmOptions,
   },
   complete: completeProjects,
-  async run({ project, file, prune, protectManual = false, exitCode }, cli) {
-    if (exitCode === true && cli.options.dryRun !== true) throw new Failure('usage', '--exit-code needs --dry-run');
-    const content = await cli.readBytes(file);
-    const { flags } = await cli.operations();
-    const hide = await cli.hider();
-    const hidden = ({ differences, ...rest }: FlagImport): FlagImport => ({
-      ...hide(rest),
-      differences: differences.map((one) => hiddenDifference(one, hide)),
-    });
-    const preview = hidden(await flags.import(project, content, { prune, preview: true, ...cli.request }));
-    for (const warning of importWarnings(preview, (await flags.list({ project, ...cli.request })).flags, cli)) cli.terminal.warn(warning);
-    const write = () => flags.import(project, content, { prune, protectManual, ifRevision: preview.revision, ...cli.change });
-    if (preview.differences.length === 0) {
-      if (cli.options.dryRun !== true) await adoptEqualValues(write(), cli);
-      return cli.show({ ...preview, revision: '0' }, `${project} matches the file, so nothing was changed.`);
-    }
-    if (exitCode === true) cli.exitCode = exitCodes.differs.code;
-    if (preview.manualChanges === null)
-      cli.terminal.warn(
-        `the user may not read the journal, so changes by hand are not named: grant read permission for the journal of ${project}`,
-      );
-    for (const change of preview.manualChanges ?? []) cli.terminal.warn(manualChangeWarning(change, protectManual));
-    const isHarmless = preview.differences.every(({ action }) => action === 'add');
-    const creation = isHarmless ? await creationOf(project, cli) : {};
-    if (creation.similarProject !== undefined)
-      cli.terminal.warn(`the project ${project} is new, and ${creation.similarProject} exists: check the name`);
-    const place = `${creation.isNewProject ? 'the new project ' : ''}${project}`;
-    const plan = [`This makes ${count(preview.differences.length, 'change')} in ${place}:`, differenceLines(preview.differences)];
-    if (protectManual && preview.manualChanges && cli.options.dryRun !== true) {
-      cli.terminal.say(plan);
-      throw new Failure(
-        'conflict',
-        `nothing was written, because the import would replace ${count(preview.manualChanges.length, 'change')} made by hand: copy the stored flags into the file, or import it without --protect-manual`,
-      );
-    }
-    if (isHarmless ? cli.isDryRun(plan, { ...preview, ...creation }) : !(await cli.confirm('Import it?', plan, preview))) return;
-    const done = hidden(await write());
-    cli.show({ ...preview, ...done, ...creation }, [
-      `Made ${count(done.differences.length, 'change')} in ${place} (revision ${done.revision}):`,
-      done.differences.map(summaryLine),
-    ]);
-  },
+  run: importFlags,
 };
-
-/**
- * Returns warnings for the flags that an application declares, if the import removes them or changes their type. A dry run also lists
- * killed flags, which an import does not revive.
- */
-function importWarnings({ differences }: FlagImport, stored: readonly FlagInfo[], cli: Context): string[] {
-  const typeOf = (definition: unknown): string => typeof Object.values(Object(Object(definition).variants))[0];
-  return stored.flatMap(({ name, state, declaredBy = [] }) => {
-    const change = differences.find((one) => one.kind === 'flag' && one.name === name && one.action !== 'kill');
-    const isRemoved = change?.value === null;
-    if (change !== undefined && declaredBy.length > 0 && (isRemoved || typeOf(change.old) !== typeOf(change.value))) {
-      const effect = isRemoved ? 'removes it' : `changes its type from ${typeOf(change.old)} to ${typeOf(change.value)}`;
-      return `${name} is declared by ${declaredBy.join(', ')}, and the import ${effect}: check that the code expects that, or it gets its default`;
-    }
-    return state === 'killed' && !isRemoved && cli.options.dryRun === true ? `${name} is killed, and stays so until you revive it` : [];
-  });
-}
 
 const exportFile: Command<{ project: string; output?: string }> = {
   name: 'export',
@@ -545,14 +484,6 @@ async function readFlags(
   );
 }
 
-/** Tells whether an import creates its project. */
-async function creationOf(project: string, cli: Context): Promise<{ readonly isNewProject?: true; readonly similarProject?: string }> {
-  const { flags, evaluators } = await (await cli.operations()).flags.list({ project, ...cli.request });
-  if (flags.length + evaluators.length > 0) return {};
-  const similarProject = nearest(project, await completeProjects([], cli));
-  return { isNewProject: true, ...(similarProject !== undefined && { similarProject }) };
-}
-
 function only(flag: string | undefined): (list: FlagList) => FlagList {
   const isWanted = ({ name }: { readonly name: string }): boolean => name === (flag ?? name);
   return ({ mismatches: every = [], ...all }) => {
@@ -580,7 +511,7 @@ async function definitionText(name: string, definition: unknown, cli: Context): 
 }
 
 async function audienceLine(flag: FlagInfo, cli: Context): Promise<View> {
-  return `Now: ${audienceSentence(await cli.forPeople(flag))}`;
+  return `Now: ${(await cli.forPeople(flag)).audience}`;
 }
 
 /** Puts the effect of a definition into words, as the history will. */

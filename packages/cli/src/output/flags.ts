@@ -1,4 +1,4 @@
-import type { FlagContext } from '@conclave/recipes';
+import type { FlagContext, FlagDefinition } from '@conclave/recipes';
 import type { FlagDifference, FlagInfo, FlagList, FlagMismatch, ManualFlagChange } from '@conclave/recipes/operations';
 import { details, line, table, type View } from './layout.ts';
 import { brief, type Text, tinted } from './text.ts';
@@ -39,7 +39,7 @@ export function flagDetails(flag: FlagInfo, { evaluators, mismatches: [mismatch]
     ['Flag', `${flag.name} in ${flag.project}`],
     ['Description', flag.description ?? null],
     ['State', stateOf(flag)],
-    ['Who gets it', audienceSentence(flag)],
+    ['Who gets it', flag.audience ?? null],
     flag.issue !== null && ['Issue', tinted('bad', flag.issue)],
     flag.declaredBy !== undefined && ['Declared by', flag.declaredBy.join(', ')],
     mismatch !== undefined && ['In the code', mismatchText(mismatch)],
@@ -82,7 +82,8 @@ export function differenceLines(differences: readonly FlagDifference[]): View {
     const side = (json: unknown, sentence: string | undefined): string => {
       if (sentence === undefined) return brief(JSON.stringify(json), 1_000);
       const variants = JSON.stringify(Object(json).variants);
-      return variants === '{"on":true,"off":false}' ? sentence : `${sentence} Variants: ${brief(variants, 1_000)}`;
+      const isInSentence = variants === '{"on":true,"off":false}' || (variants.startsWith('{"fixed":') && !/"fixed"|…/.test(sentence));
+      return isInSentence ? sentence : `${sentence} Variants: ${brief(variants, 1_000)}`;
     };
     const hasSides = kind === 'evaluator' || (oldAudience ?? audience) !== undefined;
     return [
@@ -105,18 +106,6 @@ export function manualChangeWarning({ kind, name, at, by, reason }: ManualFlagCh
   return `the ${kind} ${name} was changed outside an import, ${origin}. The import ${effect} that change: to keep it, put it into the file`;
 }
 
-/** Says who gets a flag whose secrets are hidden already. The operations name only variants, because a value may be a secret. */
-export function audienceSentence({ audience, definition }: FlagInfo): string | null {
-  const value = plainValueOf(definition);
-  return audience?.replace('"fixed" for everyone', (words) => (value === undefined ? words : `${value} for everyone`)) ?? null;
-}
-
-/** Returns the value of a flag that was written as a plain value. The name of its variant says nothing. */
-function plainValueOf(definition: FlagInfo['definition']): string | undefined {
-  if (definition?.defaultVariant !== 'fixed' || JSON.stringify(definition.targeting ?? {}) !== '{}') return undefined;
-  return brief(JSON.stringify(definition.variants['fixed'] ?? null), 60);
-}
-
 function mismatchText({ kind, message }: FlagMismatch): Text {
   return tinted(kind === 'undeclared' ? 'dim' : 'warn', message);
 }
@@ -136,10 +125,15 @@ function audienceOf(flag: FlagInfo): Text {
 function ruleSummary({ percent, definition }: FlagInfo): string | null {
   if (definition === null) return null;
   const rule = JSON.stringify(definition.targeting ?? {});
-  if (percent === null)
-    return rule === '{}' ? `always ${plainValueOf(definition) ?? definition.defaultVariant ?? "the caller's default"}` : 'by a rule';
+  if (percent === null) return rule === '{}' ? `always ${defaultOf(definition)}` : 'by a rule';
   if (isOfAll(definition.targeting)) return `${percent}%`;
   return isOfRest(definition.targeting) ? `by a rule, otherwise ${percent}%` : `${percent}% within a rule`;
+}
+
+function defaultOf({ variants, defaultVariant }: FlagDefinition): string {
+  const value = variants[defaultVariant ?? ''];
+  if (typeof value === 'boolean') return value ? 'on' : 'off';
+  return value === undefined ? "the caller's default" : brief(JSON.stringify(value), 60);
 }
 
 /** Returns the attributes of a context that the rule of a flag reads, also through the shared rules of its project. */

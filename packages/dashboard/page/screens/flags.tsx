@@ -2,7 +2,6 @@ import type { FlagContext, FlagDefinition } from '@conclave/recipes';
 import type { FlagInfo, FlagMismatch, FlagRuleResult } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
-import { audienceOf } from '../audience.ts';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field, Switch, useCanWrite } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
@@ -153,7 +152,7 @@ function All() {
                   },
                   { title: 'Project', cell: ({ project }) => project },
                   { title: 'State', cell: (flag) => <State flag={flag} /> },
-                  { title: 'Who gets it', kind: 'wide', cell: audienceOf },
+                  { title: 'Who gets it', kind: 'wide', cell: ({ audience }) => audience },
                   list.rows.some(({ declaredBy }) => declaredBy) && {
                     title: 'Declared by',
                     cell: ({ declaredBy }) => declaredBy?.join(', '),
@@ -261,14 +260,16 @@ function One({ project, name }: { project: string; name: string }) {
 }
 
 function State({ flag }: { flag: FlagInfo }) {
-  const { name, state } = flag;
+  const { name, state, audience } = flag;
   const isOn = state === 'enabled';
+  // Green would say that the feature is in effect.
+  const isOffForAll = audience === 'Off for everyone.';
   return (
-    <span class="switched">
+    <span class={isOffForAll ? 'switched idle' : 'switched'}>
       {state !== 'invalid' && (
         <Switch label={`${name} is enabled`} isOn={isOn} dialog={() => (isOn ? <SwitchOff flag={flag} /> : <SwitchOn flag={flag} />)} />
       )}
-      <Badge tone={isOn ? 'good' : state === 'disabled' ? 'plain' : 'critical'}>{state}</Badge>
+      <Badge tone={isOffForAll || state === 'disabled' ? 'plain' : isOn ? 'good' : 'critical'}>{isOffForAll ? 'off' : state}</Badge>
     </span>
   );
 }
@@ -284,7 +285,7 @@ function SwitchOff({ flag }: { flag: FlagInfo }) {
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
       <p>This kills the flag: every caller gets the default in its code at once. The rules are kept until you switch it on again.</p>
-      <p class="muted">Now: {audienceOf(flag)}</p>
+      <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );
 }
@@ -300,7 +301,7 @@ function SwitchOn({ flag }: { flag: FlagInfo }) {
       done={staysOff ? `${name} is no longer killed, but still ${why}.` : `${name} is switched on.`}
       run={(reason) => call(state === 'killed' ? 'flags.revive' : 'flags.enable', { project, name, ifRevision: revision, reason })}
     >
-      <p>{audienceOf(flag)}</p>
+      <p>{flag.audience}</p>
       {staysOff && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
     </Dialog>
   );
@@ -312,7 +313,7 @@ function Audience({ flag }: { flag: FlagInfo }) {
   return (
     <Card title="Who gets it" tools={definition && <Action label={label} dialog={() => <Describe flag={flag} />} />}>
       <div class="body">
-        <p class="audience">{audienceOf(flag)}</p>
+        <p class="audience">{flag.audience}</p>
         {description && <p class="muted">{cut(description, 2_000)}</p>}
         {declaredBy && <p class="muted">Declared by {declaredBy.join(', ')}</p>}
       </div>
@@ -434,7 +435,7 @@ function Remove({ flag }: { flag: FlagInfo }) {
       run={(reason) => call('flags.remove', { project, name, ifRevision: revision, reason })}
     >
       <p>This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, switch it off instead.</p>
-      <p class="muted">Now: {audienceOf(flag)}</p>
+      <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );
 }

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from 'node:util';
 import { ConclaveError, type Feed, type JsonValue, type Namespace } from '@conclave/sdk';
 import { Gate, type LiveValue, withCaller } from '@conclave/sdk/internal';
 import { assertName, type RevisionLike } from '../core/arguments.ts';
@@ -17,7 +18,7 @@ import {
   type FlagImportOptions,
   importRules,
 } from './editing/flag-editor.ts';
-import type { FlagFile } from './editing/flag-file.ts';
+import { type FlagFile, readFlagFile } from './editing/flag-file.ts';
 import { exportOf, type FlagExport, type FlagInfo, flagsIn } from './editing/flag-info.ts';
 import type { ShortFlag } from './editing/short-form.ts';
 import { FlagReader } from './evaluation/flag-reader.ts';
@@ -38,13 +39,15 @@ export interface FlagsState {
   readonly issues: readonly FlagIssue[];
 }
 
-/** Context that would get another variant. */
+/** Context that would get another variant, or another value of its variant. */
 export interface FlagPreview {
   readonly context: FlagContext;
   /** Current variant; undefined if callers get their default values. */
   readonly old: string | undefined;
   /** Variant after the change; undefined if callers would get their default values. */
   readonly variant: string | undefined;
+  /** Current value and the one after the change. Set only if the variant stays, as when a plain value is replaced. */
+  readonly values?: { readonly old: JsonValue; readonly next: JsonValue };
 }
 
 // A change rejects unknown options, because a misspelt `preview` or `ifRevision` would write what the caller did not mean to.
@@ -279,7 +282,7 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   ): Promise<FlagImport> {
     let result: FlagImport = { revision: '0', differences: [] };
     await this.#writeQueued(importTable, options, async (given) => {
-      result = await this.#editor.import(file, given);
+      result = await this.#editor.import(await readFlagFile(file), given);
       return BigInt(result.revision);
     });
     return result;
@@ -317,7 +320,7 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   }
 
   /**
-   * Returns the contexts that would get another variant if the flag were written. Writes nothing.
+   * Returns the contexts that would get another variant or value if the flag were written. Writes nothing.
    *
    * @throws ConclaveError `invalid-value`, like {@link Flags.set}
    * @example
@@ -339,10 +342,13 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
     this.#editor.assertValid({ keys: new Map(others.map((one) => [one.key, one])) }, new Map([[key, value]]));
     const after = compiler.read([...others, ...changed]);
     const at = client.runtime.wall();
-    return contexts.flatMap((context) => {
+    return contexts.flatMap((context): FlagPreview[] => {
       const old = before.variantOf(name, context, () => at);
       const variant = after.variantOf(name, context, () => at);
-      return old === variant ? [] : [{ context, old, variant }];
+      if (old !== variant) return [{ context, old, variant }];
+      if (variant === undefined) return [];
+      const values = { old: before.valueOfVariant(name, variant), next: after.valueOfVariant(name, variant) };
+      return isDeepStrictEqual(values.old, values.next) ? [] : [{ context, old, variant, values }];
     });
   }
 

@@ -96,7 +96,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
   const lastGood = cache === undefined || fixed !== undefined ? undefined : new LastGood(cache, namespace.runtime);
   const subject = `the flags of ${project}`;
   const declaration = new Declaration(declared, project, log);
-  let isReportDue = report === true;
+  let hasReported = false;
   let isLoaded = fixed !== undefined;
   const useKeys = (keys: readonly StoredKey[]): FlagSet => {
     const set = compiler.read(keys);
@@ -117,9 +117,9 @@ async function openFlags(client: Namespace | undefined, project: string, options
     },
     onSynced: (isSynced) => {
       state.update({ isSynced });
-      if (!isSynced || !isReportDue) return;
-      isReportDue = false;
-      void writeReport({ client: namespace, project, declaration, signal: resilientView.signal });
+      if (!isSynced || report !== true) return;
+      void writeReport({ client: namespace, project, declaration, signal: resilientView.signal, isRepeat: hasReported });
+      hasReported = true;
     },
     onEnd: () => void close(),
   });

@@ -1,6 +1,7 @@
 import { flags, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { prefix } from '@conclave/sdk';
+import { connect, prefix } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
 import { cluster } from '@conclave/testing';
 import { captureWarnings, eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
@@ -122,4 +123,19 @@ test('services that share the name of their script all count while they run, and
 
 test('report is refused without defaults', async () => {
   await expect(flags(undefined, 'shop', { report: true, fixed: {} })).rejects.toThrow('pass them as the option defaults');
+});
+
+test.for(['cart', 'main.js'])('the application %s reports again to a store that has lost its data', async (application) => {
+  using warnings = captureWarnings();
+  let server = await startServer({ listen: '127.0.0.1:0' });
+  await using _last = { [Symbol.asyncDispose]: () => server.close() };
+  const address = new URL(server.clientUrls[0] ?? '').host;
+  await using client = await connect(address, { identity: { application }, deadlineMs: 60_000 });
+  for (let count = 0; count < 20; count++) await client.put('other', '');
+  await using _shop = await flags(client, 'shop', options);
+  await eventually('the report', async () => (await client.list(reports)).count === 1);
+  await server.close();
+  server = await startServer({ listen: address });
+  await eventually('the second report', async () => (await client.list(reports)).count === 1);
+  expect(warnings.codes()).not.toContain('CONCLAVE_NOT_REPORTED');
 });

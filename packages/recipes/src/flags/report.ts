@@ -1,11 +1,11 @@
 /** Writes the flags that an application declares, and compares those of all applications with the store. */
-import { isConclaveError, isRetryable, type KeyValue, type Namespace } from '@conclave/sdk';
+import { isConclaveError, isRetryable, type KeyValue, type Namespace, putIfAbsent } from '@conclave/sdk';
 import { onAbort, randomId, sleep } from '@conclave/sdk/internal';
 import { nameOfPart, namePart } from '../core/arguments.ts';
 import { processOf, scriptName } from '../core/identity.ts';
 import { isObject } from '../core/json-text.ts';
 import { type Problem, parseRecord } from '../core/operations/listing.ts';
-import { type Declaration, type FlagType, flagTypes } from './definition/declaration.ts';
+import { type Declaration, type FlagType, flagTypes, typeOfFlag } from './definition/declaration.ts';
 import type { FlagInfo } from './editing/flag-info.ts';
 import { FlagLayout, reportsRoot } from './layout.ts';
 
@@ -35,7 +35,7 @@ export interface FlagMismatch {
 }
 
 /** Declaration of a flag by an application. Programs that share a name may declare different types. */
-interface Use {
+export interface Use {
   readonly application: string;
   readonly type: FlagType;
 }
@@ -48,6 +48,8 @@ interface Reporter {
   readonly project: string;
   readonly declaration: Declaration;
   readonly signal: AbortSignal;
+  /** Set after an outage. The report is then written only if the store has lost it, and a refusal was reported before. */
+  readonly isRepeat: boolean;
 }
 
 const retryMs = 10_000;
@@ -58,11 +60,12 @@ const quietFailuresMax = 3;
  * Writes the report of this process, until that succeeds or is refused. If another program of the same default name replaces it, holds a
  * copy on a lease until `signal` aborts. Leaves out the default values, which may be secret. Never rejects.
  */
-export async function writeReport({ client, project, declaration, signal }: Reporter): Promise<void> {
+export async function writeReport({ client, project, declaration, signal, isRepeat }: Reporter): Promise<void> {
   const warn = (remedy: string, err?: unknown): void =>
     client.runtime.log.warn({ code: 'CONCLAVE_NOT_REPORTED', err }, `the declared flags of ${project} are not reported; ${remedy}`);
   const application = processOf(client)?.application;
-  if (!application) return warn('the client names no application: set its option identity, or remove the option report');
+  if (!application)
+    return isRepeat ? undefined : warn('the client names no application: set its option identity, or remove the option report');
   const key = new FlagLayout(project).reports + namePart(application);
   const flags = Object.fromEntries([...declaration.flags].map(([name, { type }]) => [name, type]));
   const text = JSON.stringify({ flags });
@@ -70,6 +73,7 @@ export async function writeReport({ client, project, declaration, signal }: Repo
   const mayBeShared = identity?.application === undefined || scriptName.test(application);
   for (let failures = 1; !signal.aborted; failures++) {
     try {
+      if (isRepeat) return void (await putIfAbsent(client, key, text, { signal }));
       const { revision } = await client.put(key, text, { signal });
       if (!mayBeShared || !(await isReplaced(client, { key, text, revision }, signal))) return;
       const session = await client.session({ lazy: true });
@@ -77,10 +81,11 @@ export async function writeReport({ client, project, declaration, signal }: Repo
       session.hold(`${key}-${randomId(client.runtime, { parts: 1 })}`, JSON.stringify({ flags, application }));
       return void onAbort(signal, () => void session[Symbol.asyncDispose]());
     } catch (err) {
-      if (signal.aborted || isConclaveError(err, 'client-closed')) return;
+      if (signal.aborted || isConclaveError(err, 'client-closed') || (isRepeat && !isRetryable(err))) return;
       if (isConclaveError(err, 'permission-denied'))
         return warn(`run "conclave access add" for the service again, or grant its user write permission for ${reportsRoot}`, err);
-      if (!isRetryable(err)) return warn('the store refuses the report: remove the cause, and restart the process', err);
+      // The watch fails with `compacted` when the store is replaced.
+      if (!isRetryable(err, 'compacted')) return warn('the store refuses the report: remove the cause, and restart the process', err);
       if (failures === quietFailuresMax) warn('the process goes on trying: check that the cluster has a leader', err);
     }
     await sleep(client.runtime, retryMs, { background: true });
@@ -152,10 +157,10 @@ export function mismatchesOf(flags: readonly FlagInfo[], reports: Reports): Flag
 function mismatchOf(flag: FlagInfo | undefined, declared: readonly Use[] | undefined): Omit<FlagMismatch, 'project' | 'name'> | undefined {
   if (declared === undefined)
     return { kind: 'undeclared', applications: [], message: 'no application declares it, but those without a report may still read it' };
-  const [first] = Object.values(flag?.definition?.variants ?? {});
+  const stored = typeOfFlag(flag?.definition);
   // An invalid flag has no type, and is listed with its own fault.
-  if (flag !== undefined && first === undefined) return undefined;
-  const others = declared.filter(({ type }) => type !== typeof first);
+  if (flag !== undefined && stored === undefined) return undefined;
+  const others = declared.filter(({ type }) => type !== stored);
   if (others.length === 0) return undefined;
   const applications = applicationsOf(others);
   const uses = others
@@ -164,5 +169,5 @@ function mismatchOf(flag: FlagInfo | undefined, declared: readonly Use[] | undef
     .join(', ');
   return flag === undefined
     ? { kind: 'missing', applications, message: `it does not exist, so the default in the code applies in ${uses}` }
-    : { kind: 'other-type', applications, message: `its type is ${typeof first}, so the default in the code applies in ${uses}` };
+    : { kind: 'other-type', applications, message: `its type is ${stored}, so the default in the code applies in ${uses}` };
 }

@@ -117,3 +117,9 @@ function remedyFor(name: string, flags: ReadonlyMap<string, DeclaredFlag>): stri
   const meant = nearest(name, [...flags.keys()]);
   return meant === undefined ? 'add it to the option defaults' : `did you mean "${meant}"?`;
 }
+
+/** Returns the type of a definition's values; undefined if it has none. */
+export function typeOfFlag(flag: unknown): string | undefined {
+  const [first] = Object.values(Object(Object(flag).variants));
+  return first === undefined ? undefined : typeof first;
+}

@@ -22,6 +22,7 @@ const rulesMax = 6;
 /** Length of a list of values above which a sentence only counts them. A list is never cut, which could uncover a part of a secret. */
 const sentenceValuesMax = 100;
 const ruleValuesMax = 1_000;
+const valueCharactersMax = 60;
 
 const verbs = {
   contains: 'contains',
@@ -38,6 +39,17 @@ export function audienceOf(flag: FlagDefinition, rules: readonly FlagRule[], sta
   const clauses = clausesOf(flag, rules).join('; ');
   if (state !== undefined) return `Everyone gets ${callersDefault} while the flag is ${state}; after that, ${clauses}.`;
   return `${clauses.charAt(0).toUpperCase()}${clauses.slice(1)}.`;
+}
+
+/**
+ * Puts the value of a plain flag into its sentence, in place of the name of its only variant. The value may be secret, so a sentence for
+ * people gets it from a definition whose secrets are hidden.
+ */
+export function withPlainValue(audience: string, flag: FlagDefinition | null): string {
+  if (flag?.defaultVariant !== 'fixed' || JSON.stringify(flag.targeting ?? {}) !== '{}') return audience;
+  const value = JSON.stringify(Object(flag.variants).fixed ?? null);
+  const shown = value.length > valueCharactersMax ? `${value.slice(0, valueCharactersMax - 1).replace(/[\ud800-\udbff]$/, '')}…` : value;
+  return audience.replace('"fixed" for everyone', () => `${shown} for everyone`);
 }
 
 /** Returns whether a sentence may leave out values or rules. */

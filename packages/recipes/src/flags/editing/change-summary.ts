@@ -2,7 +2,7 @@ import { fieldChanges, objectIn, shortened, valueChange } from '../../core/journ
 import type { Edit } from '../../core/journal/journal.ts';
 import { fromStored } from '../definition/description.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
-import { audienceOf, isAbridged } from './audience.ts';
+import { audienceOf, isAbridged, withPlainValue } from './audience.ts';
 import { rulesOf } from './flag-rules.ts';
 
 /** Describes the change of a flag, an evaluator or a kill switch, such as `on 10% → on 50%`. */
@@ -17,7 +17,18 @@ export function summarizeFlagEdit({ old, value }: Pick<Edit, 'old' | 'value'>): 
     const created = ['created', ...reachOf(after)].join(', ');
     return isOfAll(targetingOf(after)) ? created : `${created} (${sentenceOf(after) ?? shortened(value ?? '')})`;
   }
-  return fieldChanges(before, after, new Map([['targeting', ruleChange(before, after)]]));
+  const [oldValue, newValue] = [before, after].map(plainValueOf);
+  if (oldValue === undefined || newValue === undefined || oldValue === newValue)
+    return fieldChanges(before, after, new Map([['targeting', ruleChange(before, after)]]));
+  const withValue = (flag: object, text: string): object => ({ ...flag, variants: text, defaultVariant: null });
+  return fieldChanges(withValue(before, oldValue), withValue(after, newValue), new Map([['variants', valueChange(oldValue, newValue)]]));
+}
+
+/** Returns the JSON of a flag's value if the flag has the form that a plain value gives it. */
+function plainValueOf(flag: Partial<FlagDefinition>): string | undefined {
+  const { variants, defaultVariant } = flag;
+  const isPlain = Object.keys(variants ?? {}).join() === 'fixed' || JSON.stringify(variants) === '{"on":true,"off":false}';
+  return isPlain && JSON.stringify(targetingOf(flag)) === '{}' ? JSON.stringify(variants?.[defaultVariant ?? '']) : undefined;
 }
 
 function ruleChange(before: object, after: object): string {
@@ -43,7 +54,8 @@ function targetingOf(flag: Partial<FlagDefinition>): unknown {
 export function sentenceOf(stored: object | undefined): string | undefined {
   if (stored === undefined || !('variants' in stored)) return undefined;
   try {
-    return audienceOf(stored as FlagDefinition, rulesOf(stored as FlagDefinition)).slice(0, -1);
+    const flag = stored as FlagDefinition;
+    return withPlainValue(audienceOf(flag, rulesOf(flag)), flag).slice(0, -1);
   } catch {
     // Other clients may write invalid flags, which are then shown as JSON.
     return undefined;

@@ -10,18 +10,18 @@ import { adopt, type ManualChange, manualChanges } from '../../core/journal/manu
 import { assertKeptAsJson, isTooDeep, parseJson } from '../../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../../core/options.ts';
-import type { PlainFlag } from '../definition/declaration.ts';
+import { type PlainFlag, typeOfFlag } from '../definition/declaration.ts';
 import { fromStored, toStored } from '../definition/description.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagCompiler } from '../evaluation/flag-compiler.ts';
 import { type FlagLayout, flagsRoot, placeOf } from '../layout.ts';
-import { audienceOf } from './audience.ts';
+import { audienceOf, withPlainValue } from './audience.ts';
 import { sentenceOf, summarizeFlagEdit } from './change-summary.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
-import { type FlagContent, type FlagFile, fromKilled, readFlagFile } from './flag-file.ts';
+import { type FlagContent, fromKilled, type ParsedFlagFile } from './flag-file.ts';
 import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
 import { isRollout, keepingBucketsOf, withPercent } from './rollout.ts';
-import { expanded, isPlain, type ShortFlag } from './short-form.ts';
+import { expanded, isPlain } from './short-form.ts';
 
 export interface FlagEditOptions {
   /** Rejects with `conflict` if the flag was changed or killed after this revision, such as that in the list. Default: no check. */
@@ -146,8 +146,22 @@ export class FlagEditor {
   setter(name: string, flag: FlagDefinition | PlainFlag | undefined): (options: Options) => Promise<bigint> {
     const key = this.#init.layout.keyOf('flag', name);
     const textAfter = this.writerOf(name, flag);
-    const plan = (now: Snapshot): Writes => new Map([[key, textAfter(now.keys.get(key)?.value)]]);
-    return (options) => this.#change({ action: flag === undefined ? 'remove' : 'set', only: ['flag', name], plan }, options);
+    return async (options) => {
+      let types: readonly (string | undefined)[] = [];
+      const plan = (now: Snapshot): Writes => {
+        const old = now.keys.get(key)?.value;
+        const text = textAfter(old);
+        types = [old, text].map((one) => typeOfFlag(tryParse(one)));
+        return new Map([[key, text]]);
+      };
+      const revision = await this.#change({ action: flag === undefined ? 'remove' : 'set', only: ['flag', name], plan }, options);
+      const [before, after] = types;
+      if (before !== undefined && after !== undefined && before !== after) {
+        const message = `the flag ${name} has changed its type from ${before} to ${after}, so code that expects the old type gets its default value: if that was not meant, roll the flag back`;
+        this.#init.client.runtime.log.warn({ code: 'CONCLAVE_FLAG_TYPE_CHANGED', flag: name }, message);
+      }
+      return revision;
+    };
   }
 
   async remove(name: string, options: Options): Promise<bigint> {
@@ -246,13 +260,9 @@ export class FlagEditor {
     return await this.#change({ action: 'roll back', only: ['flag', name], plan }, options);
   }
 
-  async import(
-    file: FlagFile<FlagDefinition | ShortFlag> | string | Uint8Array,
-    options: Options & FlagImportOptions,
-  ): Promise<FlagImport> {
+  async import({ contentOver }: ParsedFlagFile, options: Options & FlagImportOptions): Promise<FlagImport> {
     const { client, layout, store, isFixed } = this.#init;
     const { prune = false, protectManual = false } = options;
-    const contentOver = await readFlagFile(file);
     const compare = (now: Snapshot) => {
       const content = contentOver((name) => Object(parsed(now, layout.keyOf('flag', name))));
       const differences = this.#differences(now, content, prune);
@@ -480,7 +490,7 @@ function assertNoManualChanges(changes: readonly ManualFlagChange[]): void {
   if (changes.length === 0) return;
   const names = changes.slice(0, faultsMax).map(({ name }) => name);
   const more = changes.length > faultsMax ? ` and ${changes.length - faultsMax} more` : '';
-  const message = `nothing was written, because the last change of ${names.join(', ')}${more} was no import: copy the stored definitions into the file, or import it without the option protectManual`;
+  const message = `nothing was written, because the last change of ${names.join(', ')}${more} was no import: copy the stored definitions into the file, or import it without the option protectManual (with the option wait, pass the option overwrite)`;
   throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
 }
 
@@ -538,5 +548,5 @@ function withAudiences(difference: FlagDifference): FlagDifference {
 function audienceIn(stored: JsonValue): string | undefined {
   const flag: FlagDefinition = Object(stored);
   if (sentenceOf(flag) === undefined) return undefined;
-  return audienceOf(flag, rulesOf(flag), flag.state === 'DISABLED' ? 'disabled' : undefined);
+  return withPlainValue(audienceOf(flag, rulesOf(flag), flag.state === 'DISABLED' ? 'disabled' : undefined), flag);
 }

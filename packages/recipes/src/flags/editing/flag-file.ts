@@ -16,6 +16,8 @@ export interface FlagFile<Flag = FlagDefinition> {
   readonly $evaluators?: Readonly<Record<string, JsonValue>> | undefined;
   /** Metadata of all flags. An import adds it to that of each flag. */
   readonly metadata?: FlagDefinition['metadata'];
+  /** Names that an import with `wait` accepts although no application declares them. They are not stored. */
+  readonly undeclared?: readonly string[] | undefined;
 }
 
 /** Flags and evaluators by name, not yet validated. */
@@ -28,17 +30,23 @@ export interface FlagContent {
 const killedField = 'killedFrom';
 const fileBytesMax = 4 * 1_024 * 1_024;
 
-/**
- * Reads a file of flagd: its parsed content, or its JSON or YAML as text or bytes. Resolves with a function, because a short form depends on the
- * flag that it replaces.
- */
-export async function readFlagFile(
-  given: FlagFile<FlagDefinition | ShortFlag> | string | Uint8Array,
-): Promise<(storedFlag: (name: string) => FlagDefinition) => FlagContent> {
+/** File of flags that has been read. */
+export interface ParsedFlagFile {
+  /** Undefined if the file was given as an object. */
+  readonly text: string | undefined;
+  /** Field of that name, not yet validated. */
+  readonly undeclared: unknown;
+  /** Returns the content. A short form depends on the flag that it replaces. */
+  contentOver(storedFlag: (name: string) => FlagDefinition): FlagContent;
+}
+
+/** Reads a file of flagd: its parsed content, or its JSON or YAML as text or bytes. */
+export async function readFlagFile(given: FlagFile<FlagDefinition | ShortFlag> | string | Uint8Array): Promise<ParsedFlagFile> {
   const isText = typeof given === 'string' || isUint8Array(given);
   if (isText && given.length > fileBytesMax) throw invalidArgument('the file has more than 4 MiB: import its flags in parts');
-  const file: unknown = isText ? await parse(typeof given === 'string' ? withoutMark(given) : textOfFile(given, 'the file')) : given;
-  const { flags, $evaluators, metadata, evaluators } = Object(file) as Record<string, unknown>;
+  const text = isText ? (typeof given === 'string' ? withoutMark(given) : textOfFile(given, 'the file')) : undefined;
+  const file: unknown = text === undefined ? given : await parse(text);
+  const { flags, $evaluators, metadata, evaluators, undeclared } = Object(file) as Record<string, unknown>;
   if (typeof flags !== 'object' || flags === null)
     throw invalidArgument(
       `a file of flagd needs the field "flags"${typeof file === 'string' ? ': pass the content of the file, not its path' : 'file' in Object(file) ? ': pass the field "file" of the export' : ''}`,
@@ -57,10 +65,11 @@ export async function readFlagFile(
     return isObject(metadata) && isObject(own) ? { ...(definition as object), metadata: { ...metadata, ...own } } : definition;
   };
   const evaluator = new Map(Object.entries($evaluators ?? {}));
-  return (storedFlag) => ({
+  const contentOver: ParsedFlagFile['contentOver'] = (storedFlag) => ({
     flag: new Map([...flag].map(([name, entry]) => [name, withMetadata(expanded(name, entry, storedFlag(name)))])),
     evaluator,
   });
+  return { text, undeclared, contentOver };
 }
 
 /** Returns a killed flag for a file. Every reader finds it disabled, and an import restores its state and its kill switch. */

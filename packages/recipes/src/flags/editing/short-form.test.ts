@@ -1,4 +1,5 @@
 import { flags, rollout } from '@conclave/recipes';
+import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
 
 const file = `metadata: { team: shop }
@@ -99,4 +100,32 @@ test('a plain value revives no killed flag, and can be previewed and rolled back
 test.each([Number.NaN, Number.POSITIVE_INFINITY, null, 30n])('set refuses %s', async (value) => {
   await using shop = await flags(undefined, 'shop', { fixed: {} });
   await expect(shop.set('size', value as number)).rejects.toMatchObject({ code: 'invalid-argument' });
+});
+
+test('a preview and the summaries of an import use the value of a plain flag', async () => {
+  await using shop = await flags(undefined, 'shop', { fixed: { size: 30, dark: true, old: 'gone' } });
+  const context = { targetingKey: 'ada' };
+  expect(shop.preview('size', 40, [context])).toEqual([{ context, old: 'fixed', variant: 'fixed', values: { old: 30, next: 40 } }]);
+  expect(shop.preview('size', 30, [context])).toEqual([]);
+  const { differences } = await shop.import({ flags: { size: 40, dark: false, limit: 725 } }, { prune: true });
+  expect(differences.map(({ summary }) => summary)).toEqual([
+    '30 → 40',
+    'true → false',
+    'created (725 for everyone)',
+    'removed (was: "gone" for everyone)',
+  ]);
+});
+
+test.for([
+  { value: 'false', codes: ['CONCLAVE_FLAG_TYPE_CHANGED'] },
+  { value: 50, codes: ['CONCLAVE_FLAG_TYPE_CHANGED'] },
+  { value: false, codes: [] },
+])('replacing a rollout with $value causes the warnings $codes', async ({ value, codes }) => {
+  await using c = await cluster({ size: 1 });
+  const seen: unknown[] = [];
+  const log = { debug() {}, info() {}, warn: ({ code }: { code?: string }) => void seen.push(code), error() {} };
+  const shop = await c.run(flags(await c.client({ log }), 'shop'));
+  await c.run(shop.set('dark', rollout({ percent: 10 })));
+  await c.run(shop.set('dark', value));
+  expect(seen).toEqual(codes);
 });

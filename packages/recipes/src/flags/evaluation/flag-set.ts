@@ -146,6 +146,10 @@ export class FlagSet {
       : flag.evaluate(this.#contextOf(name, context, wall) as never).variant;
   }
 
+  valueOfVariant(name: string, variant: string): JsonValue {
+    return (this.#init.core.getFlag(name)?.variants.get(variant) ?? null) as JsonValue;
+  }
+
   #contextOf(name: string, context: FlagContext | undefined, wall: () => number): never {
     const { timed } = this.#init;
     const given = timed.size > 0 && timed.has(name) ? { ...context, [timeAttribute]: Math.floor(wall() / 1_000) } : (context ?? {});

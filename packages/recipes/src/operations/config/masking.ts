@@ -1,5 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import { beforePassword, looksSecret } from '../../config/storage/secrets.ts';
+import { withPlainValue } from '../../flags/editing/audience.ts';
 
 const mask = '(secret)';
 const urlPassword = new RegExp(String.raw`(${beforePassword})\S{1,1024}@`, 'g');
@@ -9,7 +10,8 @@ const dataFields = new Set(['value', 'metadata', 'variants']);
 const nameField = /^(names?|ids?|keys?|subject|path|project|service|command|lock|participant|prefix|blockedBy)$/;
 
 /**
- * Returns a result of the operations for display: each text that the list of keys would hide as a secret is replaced.
+ * Returns a result of the operations for display: each text that the list of keys would hide as a secret is replaced. The `audience` of
+ * a plain flag then names its value.
  *
  * @example
  * ```ts
@@ -38,6 +40,7 @@ function inResult(part: unknown, field: string, owner: readonly string[]): unkno
     return [inner, isData ? inData(one, inner === 'metadata' ? [] : own) : inResult(one, inner, own)];
   });
   const shown = Object.fromEntries(entries);
+  if (definition !== undefined && typeof shown.audience === 'string') shown.audience = withPlainValue(shown.audience, shown.definition);
   if (old === undefined) return shown;
   return { ...shown, ...summariesOf(part, !isDeepStrictEqual([shown.old, shown.value], [old, value])) };
 }

@@ -26,14 +26,12 @@ import {
   type FlagEditOptions,
   FlagEditor,
   type FlagEditorInit,
-  type FlagImport,
-  type FlagImportOptions,
   type FlagRulesChange,
   type FlagRulesOptions,
   flagSource,
   importRules,
 } from '../../flags/editing/flag-editor.ts';
-import type { FlagFile } from '../../flags/editing/flag-file.ts';
+import { type FlagFile, readFlagFile } from '../../flags/editing/flag-file.ts';
 import { exportOf, type FlagExport, type FlagInfo, flagsIn } from '../../flags/editing/flag-info.ts';
 import type { FlagRule } from '../../flags/editing/flag-rules.ts';
 import type { ShortFlag } from '../../flags/editing/short-form.ts';
@@ -42,6 +40,7 @@ import type { FlagRollBackOptions } from '../../flags/flags.ts';
 import { FlagLayout, flagsRoot, placeOf, reportsRoot } from '../../flags/layout.ts';
 import { type FlagMismatch, mismatchesOf, reportsIn, withApplications } from '../../flags/report.ts';
 import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts';
+import { type CheckedFlagImport, checkRules, type FlagFileOptions, ImportCheck } from './import-check.ts';
 import { prepareRollout, type RolloutPlan } from './rollout-plan.ts';
 import { RolloutRunner, type RolloutState } from './rollout-runner.ts';
 
@@ -99,7 +98,7 @@ const tables = {
   setRules: new OperationTable<ChangeOptions & FlagRulesOptions>('flags.setRules', { ...editRules, preview: aBoolean }),
   rollBack: new OperationTable<FlagChangeOptions & FlagRollBackOptions>('flags.rollBack', { ...editRules, to: aRevision }),
   rollout: new OperationTable<StageOptions>('a rollout in stages', stageRules),
-  import: new OperationTable<ChangeOptions & FlagImportOptions>('flags.import', importRules),
+  import: new OperationTable<ChangeOptions & FlagFileOptions>('flags.import', { ...importRules, ...checkRules }),
 };
 
 /**
@@ -195,11 +194,17 @@ export class FlagOperations {
   async import(
     project: string,
     file: FlagFile<FlagDefinition | ShortFlag> | string | Uint8Array,
-    options: ChangeOptions & FlagImportOptions = {},
-  ): Promise<FlagImport> {
+    options: ChangeOptions & FlagFileOptions = {},
+  ): Promise<CheckedFlagImport> {
     const checked = tables.import.check(options);
     const { client, by } = this.#operator;
-    return await (await editorOf(client, project)).import(file, { ...checked, ...authorshipIn(checked, by) });
+    const editor = await editorOf(client, project);
+    const parsed = await readFlagFile(file);
+    const { warnings, mayPrune } = await new ImportCheck(client, { project, file: parsed }, checked).run();
+    const { prune = false, wait = false, overwrite = false, protectManual = false } = checked;
+    const rules = { prune: prune && mayPrune, protectManual: protectManual || (wait && !overwrite) };
+    const result = await editor.import(parsed, { ...checked, ...rules, ...authorshipIn(checked, by) });
+    return { ...result, ...(warnings.length > 0 && { warnings }), ...(prune && !mayPrune && { isPruneSkipped: true }) };
   }
 
   /** Creates or replaces a flag. A boolean, number or text is the value for everyone, as in a file. */

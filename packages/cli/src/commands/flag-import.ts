@@ -1,0 +1,105 @@
+/** Import of a file of flags, for the verb of `flags`. */
+import type { CheckedFlagImport, FlagImport, FlagInfo } from '@conclave/recipes/operations';
+import type { Context } from '../context.ts';
+import { exitCodes, Failure, nearest } from '../failure.ts';
+import { differenceLines, hiddenDifference, manualChangeWarning, summaryLine } from '../output/flags.ts';
+import { count } from '../output/text.ts';
+import { adoptEqualValues } from './changes.ts';
+
+export interface FlagImportInput {
+  readonly project: string;
+  readonly file: string;
+  readonly prune?: boolean;
+  readonly wait?: boolean;
+  readonly allowNew?: boolean;
+  readonly overwrite?: boolean;
+  readonly force?: boolean;
+  readonly protectManual?: boolean;
+  readonly exitCode?: boolean;
+}
+
+export async function importFlags(input: FlagImportInput, cli: Context): Promise<void> {
+  const { project, file, prune, wait, allowNew, overwrite, force, protectManual, exitCode } = input;
+  const isDryRun = cli.options.dryRun === true;
+  if (exitCode === true && !isDryRun) throw new Failure('usage', '--exit-code needs --dry-run');
+  if (wait && prune && allowNew && !isDryRun)
+    throw new Failure('usage', '--wait prunes only if every name is declared: import with --allow-new, deploy, and then prune without it');
+  const content = await cli.readBytes(file);
+  const { flags } = await cli.operations();
+  const hide = await cli.hider();
+  // The warnings quote no value, and one about the flag `password` would be masked as a whole.
+  const hidden = ({ differences, warnings, ...rest }: CheckedFlagImport): CheckedFlagImport => ({
+    ...hide(rest),
+    differences: differences.map((one) => hiddenDifference(one, hide)),
+    ...(warnings && { warnings }),
+  });
+  const checks = { wait, allowNew, overwrite, force, protectManual, fileName: file === '-' ? 'the input' : file };
+  const planned = await flags.import(project, content, { ...checks, prune, preview: true, ...cli.request });
+  const preview = hidden(planned);
+  const stored = (await flags.list({ project, ...cli.request })).flags;
+  for (const warning of [...(preview.warnings ?? []), ...warningsOf(planned, stored, { wait, isDryRun })]) cli.terminal.warn(warning);
+  // An application that starts after the preview must not cause deletions that nobody has seen.
+  const options = { ...checks, prune: prune && !preview.isPruneSkipped, ifRevision: preview.revision, ...cli.change };
+  const write = () => flags.import(project, content, options);
+  if (preview.differences.length === 0) {
+    if (!isDryRun) await adoptEqualValues(write(), cli);
+    return cli.show({ ...preview, revision: '0' }, `${project} matches the file, so nothing was changed.`);
+  }
+  if (exitCode === true) cli.exitCode = exitCodes.differs.code;
+  if (preview.manualChanges === null)
+    cli.terminal.warn(
+      `the user may not read the journal, so changes by hand are not named: grant read permission for the journal of ${project}`,
+    );
+  const isProtected = protectManual === true || (wait === true && overwrite !== true);
+  for (const change of preview.manualChanges ?? []) cli.terminal.warn(manualChangeWarning(change, isProtected));
+  const isHarmless = preview.differences.every(({ action }) => action === 'add');
+  const creation = isHarmless ? await creationOf(project, cli) : {};
+  if (creation.similarProject !== undefined)
+    cli.terminal.warn(`the project ${project} is new, and ${creation.similarProject} exists: check the name`);
+  const place = `${creation.isNewProject ? 'the new project ' : ''}${project}`;
+  const plan = [`This makes ${count(preview.differences.length, 'change')} in ${place}:`, differenceLines(preview.differences)];
+  if (isProtected && preview.manualChanges && !isDryRun) {
+    cli.terminal.say(plan);
+    throw new Failure(
+      'conflict',
+      `nothing was written, because the import would replace ${count(preview.manualChanges.length, 'change')} made by hand: copy the stored flags into the file, or ${protectManual ? 'import it without --protect-manual' : 'pass --overwrite'}`,
+    );
+  }
+  if (isHarmless ? cli.isDryRun(plan, { ...preview, ...creation }) : !(await cli.confirm('Import it?', plan, preview))) return;
+  const done = hidden(await write());
+  cli.show({ ...preview, ...done, ...creation }, [
+    `Made ${count(done.differences.length, 'change')} in ${place} (revision ${done.revision}):`,
+    done.differences.map(summaryLine),
+  ]);
+}
+
+/**
+ * Returns warnings for a change of type that `--wait` has not checked, and for the removal of a flag that an application declares. A dry
+ * run also lists killed flags, which an import does not revive.
+ */
+function warningsOf(
+  { differences }: FlagImport,
+  stored: readonly FlagInfo[],
+  { wait, isDryRun }: { readonly wait: boolean | undefined; readonly isDryRun: boolean },
+): string[] {
+  const typeOf = (definition: unknown): string => typeof Object.values(Object(Object(definition).variants))[0];
+  const changes = new Map(differences.filter(({ kind, action }) => kind === 'flag' && action !== 'kill').map((one) => [one.name, one]));
+  const remedy = 'check that the code expects that, or it gets its default';
+  return stored.flatMap(({ name, state, declaredBy }) => {
+    const { old, value } = changes.get(name) ?? {};
+    const subject = declaredBy === undefined ? `${name} exists` : `${name} is declared by ${declaredBy.join(', ')}`;
+    if (value === null) return declaredBy === undefined ? [] : `${subject}, and the import removes it: ${remedy}`;
+    if (typeOf(old) !== 'undefined' && typeOf(old) !== typeOf(value) && !(wait && declaredBy))
+      return `${subject}, and the import changes its type from ${typeOf(old)} to ${typeOf(value)}: ${remedy}`;
+    return state === 'killed' && isDryRun ? `${name} is killed, and stays so until you revive it` : [];
+  });
+}
+
+/** Tells whether an import creates its project. */
+async function creationOf(project: string, cli: Context): Promise<{ readonly isNewProject?: true; readonly similarProject?: string }> {
+  const ops = await cli.operations();
+  const { flags, evaluators } = await ops.flags.list({ project, ...cli.request });
+  if (flags.length + evaluators.length > 0) return {};
+  const similarProject = nearest(project, [...new Set((await ops.flags.list(cli.request)).flags.map((flag) => flag.project))]);
+  return { isNewProject: true, ...(similarProject !== undefined && { similarProject }) };
+}

@@ -1,0 +1,106 @@
+// Tests of the imports of a pipeline, in virtual time.
+import { type FlagDefaults, flags } from '@conclave/recipes';
+import { type FlagFileOptions, operations } from '@conclave/recipes/operations';
+import { cluster } from '@conclave/testing';
+import { expect, onTestFinished, test } from 'vitest';
+
+async function setUp() {
+  const c = await cluster({ size: 1 });
+  onTestFinished(() => c.close());
+  const ops = operations(await c.client(), { by: 'ci' });
+  const begin = (text: string, options?: FlagFileOptions) => ops.flags.import('shop', text, { wait: true, fileName: 'f.yaml', ...options });
+  return {
+    c,
+    ops,
+    begin,
+    load: (text: string, options?: FlagFileOptions) => c.run(begin(text, options)),
+    names: async () => (await c.run(ops.flags.list())).flags.map(({ name }) => name),
+    async declare(application: string, defaults: FlagDefaults): Promise<void> {
+      await c.run(flags(await c.client({ log: false, identity: { application } }), 'shop', { defaults, report: true }));
+      await c.advance(100);
+    },
+  };
+}
+
+test.for([
+  ['flags:\n  payments: off', 'line 2: payments: its type is string, but cart declares it as boolean: write false'],
+  ['# note\r\nflags:\r\n  payments: YES\r\n', 'line 3: payments: its type is string, but cart declares it as boolean: write true'],
+  ['{\n"flags": {\n"payments": "false"}}', 'line 3: payments: its type is string, but cart declares it as boolean: write true or false'],
+  ['base: &base\n  size: "20"\nflags:\n  <<: *base', 'line 2: size: its type is string, but cart declares it as number'],
+  ['flags:\n  size: { rollout: { percent: 5 } }', 'line 2: size: its type is boolean'],
+  ['flags:\n  - key: size\n    state: ENABLED\n    variants: { a: b }\n    defaultVariant: a', 'line 2: size: its type is string'],
+] as const)('refuses %j, also if it is new, and in a dry run', async ([text, message]) => {
+  const { load, declare, names } = await setUp();
+  await declare('cart', { payments: true, size: 1 });
+  for (const preview of [true, false]) await expect(load(text, { preview, allowNew: true })).rejects.toThrow(`f.yaml, ${message}`);
+  expect(await names()).toEqual([]);
+});
+
+test('checks a flag that does not change, unless it is forced', async () => {
+  const { load, declare } = await setUp();
+  await load('flags: { payments: 1 }');
+  await declare('@shop/cart', { payments: true });
+  await expect(load('flags: { payments: 1 }')).rejects.toThrow('run "conclave del conclave/flag-reports/1/shop/');
+  expect((await load('flags: { payments: 1 }', { force: true })).warnings).toEqual([expect.stringContaining('the check has failed')]);
+});
+
+test('warns if the applications disagree on a type', async () => {
+  const { load, declare } = await setUp();
+  await declare('cart', { size: 1 });
+  await declare('web', { size: 'large' });
+  expect((await load('flags: { size: 2 }')).warnings).toEqual([expect.stringContaining('size: web declares it as string')]);
+});
+
+test('waits for a report that arrives late', async () => {
+  const { c, begin, declare } = await setUp();
+  await declare('cart', { old: true });
+  const imported = begin('flags: { fresh: true }', { prune: true });
+  await c.advance(3_000);
+  await declare('cart', { fresh: false });
+  expect(await c.run(imported)).not.toHaveProperty('warnings');
+});
+
+test('writes, warns and prunes nothing if nobody declares anything', async () => {
+  const { load, names } = await setUp();
+  await load('flags: { old: true }');
+  expect((await load('flags: { fresh: true }', { prune: true })).warnings).toEqual([expect.stringContaining('nothing is pruned')]);
+  expect(await names()).toEqual(['fresh', 'old']);
+});
+
+test('prunes a project that only browsers read, and still finds a misspelt name there', async () => {
+  const { load, names } = await setUp();
+  await load('flags: { old: true }');
+  await expect(load('undeclared: [banner]\nflags: { baner: a }', { prune: true })).rejects.toThrow('baner: no application declares it');
+  expect(await load('undeclared: [banner]\nflags: { banner: a }', { prune: true })).not.toHaveProperty('warnings');
+  expect(await names()).toEqual(['banner']);
+});
+
+test('protects a change by hand unless it may overwrite it, and revives no killed flag', async () => {
+  const { c, ops, load, declare } = await setUp();
+  await declare('cart', { size: 1 });
+  await c.run(ops.flags.set('shop', 'size', 5));
+  await c.run(ops.flags.kill('shop', 'size'));
+  await expect(load('flags: { size: 2 }')).rejects.toMatchObject({ code: 'conflict' });
+  await load('flags: { size: 2 }', { overwrite: true });
+  expect((await c.run(ops.flags.list())).flags).toMatchObject([{ state: 'killed', definition: { variants: { fixed: 2 } } }]);
+});
+
+test.for([
+  ['flags: { a: off }', 1],
+  ['flags: { a: &word No, b: *word }', 2],
+  ['flags: { a: "off", b: !!str on }', 0],
+  ['{"flags": {"a": "off"}}', 0],
+  ['flags: { a: { state: ENABLED, variants: { on: true, off: false }, defaultVariant: off, targeting: { if: [true, on, off] } } }', 0],
+  ['flags: { a: { state: ENABLED, variants: { fixed: off }, defaultVariant: fixed } }', 0],
+] as const)('without wait, %s causes %i warnings', async ([text, count]) => {
+  const { load } = await setUp();
+  expect((await load(text, { wait: false })).warnings ?? []).toHaveLength(count);
+});
+
+test.for([
+  ['overwrite or the option protectManual', 'flags: {}', { overwrite: true, protectManual: true }],
+  ['prunes only if every name is declared', 'flags: {}', { prune: true, allowNew: true }],
+  ['must be a list of names', 'undeclared: banner\nflags: {}', {}],
+] as const)('refuses a mistake with "%s"', async ([message, text, options]) => {
+  await expect((await setUp()).load(text, options)).rejects.toThrow(message);
+});

@@ -1,0 +1,235 @@
+/** Checks a file of flags against the declarations that applications have reported, for the option `wait`. */
+import { ConclaveError, isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { nearest, pause } from '@conclave/sdk/internal';
+import { namePart } from '../../core/arguments.ts';
+import { invalidArgument } from '../../core/errors.ts';
+import { aBoolean, type Rules, rule } from '../../core/options.ts';
+import { typeOfFlag } from '../../flags/definition/declaration.ts';
+import type { FlagImport, FlagImportOptions } from '../../flags/editing/flag-editor.ts';
+import type { ParsedFlagFile } from '../../flags/editing/flag-file.ts';
+import { FlagLayout } from '../../flags/layout.ts';
+import { reportsIn, type Use } from '../../flags/report.ts';
+import { entriesIn, type FileEntry } from './file-entries.ts';
+
+/** Options of an import by an operator or a pipeline. */
+export interface FlagFileOptions extends FlagImportOptions {
+  /**
+   * Checks every flag of the file against the declarations that applications have reported, and waits up to 5 s for late reports before it
+   * rejects with `invalid-value`. Implies `protectManual`. If nobody declares anything, warns and prunes nothing. Default: false.
+   */
+  readonly wait?: boolean | undefined;
+  /** With `wait`, accepts names that no application declares, for code that is deployed next. Default: false. */
+  readonly allowNew?: boolean | undefined;
+  /** With `wait`, replaces changes that no import has made. Default: false. */
+  readonly overwrite?: boolean | undefined;
+  /** With `wait`, goes ahead although the check fails. Default: false. */
+  readonly force?: boolean | undefined;
+  /** Name of the file in the messages of the check. Default: `the file`. */
+  readonly fileName?: string | undefined;
+}
+
+/** Result of an import, with the findings of its check. */
+export interface CheckedFlagImport extends FlagImport {
+  /** Sentences to show to the person who imports. Missing if there are none. */
+  readonly warnings?: readonly string[];
+  /** Set if `prune` had no effect, because nobody declares the flags of the project. */
+  readonly isPruneSkipped?: true;
+}
+
+export const checkRules: Rules<Omit<FlagFileOptions, keyof FlagImportOptions>> = {
+  wait: aBoolean,
+  allowNew: aBoolean,
+  overwrite: aBoolean,
+  force: aBoolean,
+  fileName: rule('a text', (value) => typeof value === 'string'),
+};
+
+/** Declarations by the name of the flag. */
+type Declared = ReadonlyMap<string, readonly Use[]>;
+
+interface Finding {
+  readonly name: string;
+  /** A function, because a hint is costly, and a message has only the first findings. */
+  reason(): string;
+  /** Applications whose reports have caused it. */
+  readonly uses: readonly Use[];
+}
+
+/** Time for which a process that has just started may take to report. */
+const lateReportMs = 5_000;
+const pollMs = 250;
+/** Number of flags or applications that a message names. */
+const namedMax = 10;
+/** Older versions of YAML, and settings with a schema, read these words as booleans. */
+const booleanWords = new Map(Object.entries({ on: true, yes: true, off: false, no: false }));
+
+export class ImportCheck {
+  readonly #client: Namespace;
+  readonly #project: string;
+  readonly #file: ParsedFlagFile;
+  readonly #options: FlagFileOptions & RequestOptions;
+  readonly #flags: ReadonlyMap<string, unknown>;
+  #entries: Promise<ReadonlyMap<string, FileEntry>> | undefined;
+
+  constructor(client: Namespace, { project, file }: { project: string; file: ParsedFlagFile }, options: FlagFileOptions & RequestOptions) {
+    const { wait, preview, prune, allowNew, overwrite, protectManual } = options;
+    if (overwrite && protectManual) throw invalidArgument('pass the option overwrite or the option protectManual, not both');
+    if (wait && prune && allowNew && !preview)
+      throw invalidArgument(
+        'an import that waits prunes only if every name is declared: import with the option allowNew, deploy, and then prune without it',
+      );
+    this.#client = client;
+    this.#project = project;
+    this.#file = file;
+    this.#options = options;
+    this.#flags = file.contentOver(() => Object()).flag;
+  }
+
+  /** @throws ConclaveError `invalid-value`, and `permission-denied` for the reports */
+  async run(): Promise<{ readonly warnings: readonly string[]; readonly mayPrune: boolean }> {
+    const { wait, prune, allowNew, force } = this.#options;
+    const warnings = await this.#sentences(await this.#bareWords());
+    if (wait !== true) return { warnings, mayPrune: true };
+    const exempt = exemptIn(this.#file);
+    const declared = await this.#awaitReports(exempt);
+    // A file that lists its flags as undeclared needs no report, as for a project that only browsers read.
+    if (declared.size + exempt.size === 0) {
+      // A review shows the deletions that will follow the deploy.
+      const mayPrune = allowNew === true;
+      const effect = prune && !mayPrune ? ', and nothing is pruned until one does' : '';
+      const cause = `no application declares the flags of ${this.#project}, so the file was not checked${effect}`;
+      return { warnings: [...warnings, `${cause}: run the service with the options defaults and report`], mayPrune };
+    }
+    const faults = this.#faults(declared, exempt);
+    if (faults.length > 0 && force !== true) throw await this.#refusal(faults);
+    const failures = (await this.#sentences(faults)).map((sentence) => `the check has failed: ${sentence}`);
+    return { warnings: [...warnings, ...failures, ...(await this.#sentences(this.#doubts(declared, exempt)))], mayPrune: true };
+  }
+
+  /** Reads the reports, again and again while they would stop the import or its pruning. */
+  async #awaitReports(exempt: ReadonlySet<string>): Promise<Declared> {
+    const { prune, allowNew, force, deadlineMs, signal } = this.#options;
+    const { runtime } = this.#client;
+    const { reports } = new FlagLayout(this.#project);
+    for (const due = runtime.monotonic() + lateReportMs; ; await pause(this.#client, pollMs, signal)) {
+      const { kvs } = await this.#client.list(prefix(reports), { deadlineMs, signal }).catch((cause: unknown) => {
+        if (!isConclaveError(cause, 'permission-denied')) throw cause;
+        const message = `the import cannot check the flags: grant the user read permission for ${reports}`;
+        throw new ConclaveError({ code: 'permission-denied', message, outcome: 'not-applied', cause });
+      });
+      const [declared = new Map()] = reportsIn(kvs, []).values();
+      const isStopped = declared.size + exempt.size === 0 ? prune && !allowNew : !force && this.#faults(declared, exempt).length > 0;
+      if (!isStopped || runtime.monotonic() >= due) return declared;
+    }
+  }
+
+  #faults(declared: Declared, exempt: ReadonlySet<string>): Finding[] {
+    const everyUse = [...declared.values()].flat();
+    return [...this.#flags].flatMap(([name, flag]): Finding | [] => {
+      const uses = declared.get(name);
+      const type = typeOfFlag(flag);
+      if (uses === undefined) {
+        if (this.#options.allowNew === true || exempt.has(name)) return [];
+        const reason = (): string =>
+          `no application declares it${hintFor(name, declared)}: correct the name, or add it to the list "undeclared" of the file`;
+        return { name, reason, uses: everyUse };
+      }
+      if (type === undefined || uses.some((use) => use.type === type)) return [];
+      return { name, reason: () => `its type is ${type}, but ${declarers(uses)}: ${remedyFor(flag, uses)}`, uses };
+    });
+  }
+
+  /** Returns the flags on whose type the applications disagree, and new names that resemble a declared one which the file lacks. */
+  #doubts(declared: Declared, exempt: ReadonlySet<string>): Finding[] {
+    const absent = new Map([...declared].filter(([name]) => !this.#flags.has(name)));
+    return [...this.#flags].flatMap(([name, flag]): Finding | [] => {
+      const uses = declared.get(name) ?? [];
+      const others = uses.filter(({ type }) => type !== typeOfFlag(flag));
+      if (others.length > 0 && others.length < uses.length)
+        return { name, reason: () => `${declarers(others)}, and gets its default: give the new type a new name`, uses };
+      const hint = uses.length === 0 && this.#options.allowNew === true && !exempt.has(name) ? hintFor(name, absent) : '';
+      return hint === '' ? [] : { name, reason: () => `no application declares it yet${hint}`, uses };
+    });
+  }
+
+  async #bareWords(): Promise<Finding[]> {
+    const suspects = [...this.#flags].filter(([, flag]) => booleanMeantBy(flag) !== undefined);
+    const entries = suspects.length === 0 ? undefined : await this.#readEntries();
+    return suspects
+      .filter(([name]) => entries?.get(name)?.isUnquoted === true)
+      .map(([name, flag]) => ({
+        name,
+        reason: () => `the value is read as a text: write ${booleanMeantBy(flag)} for a boolean, or put the text in quotes`,
+        uses: [],
+      }));
+  }
+
+  async #refusal(faults: readonly Finding[]): Promise<ConclaveError> {
+    const { reports } = new FlagLayout(this.#project);
+    const named = faults.slice(0, namedMax);
+    const applications = [...new Set(named.flatMap(({ uses }) => uses.map(({ application }) => application)))].sort().slice(0, namedMax);
+    const deletions = applications.map(
+      (application) => `if ${application} is retired, run "conclave del ${reports}${namePart(application)}"`,
+    );
+    const outlasting = deletions.length === 0 ? '' : `. A report outlasts its application: ${deletions.join('; ')}`;
+    const sentences = await this.#sentences(faults);
+    return new ConclaveError({
+      code: 'invalid-value',
+      message: `nothing was written: ${sentences.join('; ')}${outlasting}`,
+      outcome: 'not-applied',
+      details: { key: new FlagLayout(this.#project).home, issues: sentences.map((message) => ({ message })) },
+    });
+  }
+
+  async #sentences(findings: readonly Finding[]): Promise<string[]> {
+    if (findings.length === 0) return [];
+    const entries = await this.#readEntries();
+    const fileName = this.#options.fileName ?? 'the file';
+    const sentences = findings.slice(0, namedMax).map(({ name, reason }) => {
+      const line = entries.get(name)?.line;
+      return `${line === undefined ? fileName : `${fileName}, line ${line}`}: ${name}: ${reason()}`;
+    });
+    return findings.length > namedMax ? [...sentences, `${fileName} has ${findings.length - namedMax} more such flags`] : sentences;
+  }
+
+  #readEntries(): Promise<ReadonlyMap<string, FileEntry>> {
+    this.#entries ??= entriesIn(this.#file.text ?? '');
+    return this.#entries;
+  }
+}
+
+/** Returns the names that the file exempts from being declared. */
+function exemptIn({ undeclared }: ParsedFlagFile): ReadonlySet<string> {
+  const names = undeclared ?? [];
+  if (!Array.isArray(names) || !names.every((name) => typeof name === 'string' || typeof name === 'number'))
+    throw invalidArgument('"undeclared" in a file of flags must be a list of names, such as [banner]');
+  return new Set(names.map(String));
+}
+
+function hintFor(name: string, declared: Declared): string {
+  const meant = nearest(name, [...declared.keys()]);
+  return meant === undefined ? '' : ` (did you mean ${JSON.stringify(meant)}?)`;
+}
+
+function declarers(uses: readonly Use[]): string {
+  return uses
+    .slice(0, namedMax)
+    .map(({ application, type }) => `${application} declares it as ${type}`)
+    .join(', ');
+}
+
+function remedyFor(flag: unknown, uses: readonly Use[]): string {
+  const meant = booleanMeantBy(flag);
+  const remedies: Readonly<Record<string, string>> = {
+    boolean: meant === undefined ? 'write true or false, without quotes' : `write ${meant}`,
+    number: 'write a number, without quotes',
+    string: 'put the value in quotes',
+  };
+  return `${remedies[uses[0]?.type ?? ''] ?? 'correct the value'}, or give the new type a new name`;
+}
+
+/** Returns the boolean that the plain value of a flag looks like, such as false for `off`. */
+function booleanMeantBy(flag: unknown): boolean | undefined {
+  const value: unknown = Object(Object(flag).variants).fixed;
+  return typeof value === 'string' ? booleanWords.get(value.toLowerCase()) : undefined;
+}
