@@ -50,6 +50,9 @@ function cluster(
         get revision() {
           return current;
         },
+        get compactRevision() {
+          return compactRevisions[at] ?? -1;
+        },
         hashKv: (revision, _slicer, kind) => {
           kinds.push(kind);
           return Promise.resolve({ hash: hash ?? 0, hashRevision: revision, compactRevision: compactRevisions[at] ?? -1 });
@@ -82,6 +85,14 @@ function cluster(
   });
   return { runtime, raised, checks, kinds, checked };
 }
+
+it('compares again if the history is compacted between the hashes of the leader and the others', async () => {
+  const compactRevisions = [2, 2, 2];
+  const { runtime, checks } = cluster([7, 8, 7], { compactRevisions });
+  const compared = checks[0]!.compare();
+  compactRevisions.fill(3);
+  expect(await runtime.run(compared)).toEqual([2n]);
+});
 
 it('raises no alarm for members that agree, do not answer, or have compacted another revision', async () => {
   for (const { runtime, raised } of [

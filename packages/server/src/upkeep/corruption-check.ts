@@ -14,7 +14,7 @@ export interface CorruptionCheckOptions {
   readonly runtime: Runtime;
   readonly memberId: bigint;
   readonly members: Pick<MemberTable, 'list' | 'clusterVersion'>;
-  readonly mvcc: Pick<Mvcc, 'revision' | 'hashKv'>;
+  readonly mvcc: Pick<Mvcc, 'revision' | 'compactRevision' | 'hashKv'>;
   readonly applier: Pick<Applier, 'alarms'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose' | 'call' | 'onCall' | 'readBarrier'>;
   readonly scrubber: Pick<Scrubber, 'check'>;
@@ -114,7 +114,10 @@ export class CorruptionCheck {
 
   async #findSuspects(): Promise<{ readonly suspects: readonly bigint[]; readonly hashes: ReadonlyMap<bigint, DataHash> }> {
     const size = this.#options.members.list().length;
-    const hashes = await this.#collect(size);
+    const compactedBefore = this.#options.mvcc.compactRevision;
+    let hashes = await this.#collect(size);
+    // After different compactions, hashes cannot be compared. The timers of both jobs begin together, so this could happen every time.
+    if (hashes.size < size && this.#options.mvcc.compactRevision !== compactedBefore) hashes = await this.#collect(size);
     if (suspectsAmong(hashes, size).length === 0) return { suspects: [], hashes };
     const passed: bigint[] = [];
     await Promise.all(
