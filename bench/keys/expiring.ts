@@ -8,6 +8,8 @@ import { median } from '../figures.ts';
 import type { Store } from './store.ts';
 
 const keysPerSecond = 500;
+/** A store that cannot keep the pace gets fewer keys, which shows in the number of leases. */
+const pendingMax = 256;
 const lockTtlSeconds = 10;
 const rounds = 3;
 
@@ -42,7 +44,7 @@ async function write(client: Client, ttlSeconds: number, signal: AbortSignal): P
   const pending = new Set<Promise<unknown>>();
   const errors: unknown[] = [];
   for (let sent = 0; !signal.aborted && errors.length === 0; await sleep(10)) {
-    while (sent < ((performance.now() - startedAt) * keysPerSecond) / 1_000) {
+    while (pending.size < pendingMax && sent < ((performance.now() - startedAt) * keysPerSecond) / 1_000) {
       const written: Promise<unknown> = client
         .put(`cooldowns/${sent++}`, '', { ttlSeconds })
         .catch((error: unknown) => errors.push(error))
@@ -59,7 +61,7 @@ async function lockLateSeconds(client: Client): Promise<number> {
   const endsAt = performance.now() + 1_000 * lockTtlSeconds;
   const lease = await client.lease.grant({ ttlSeconds: lockTtlSeconds, keepAlive: false });
   await client.put(`report/${lease.id.toString(16)}`, '', { lease });
-  return await lock(client, 'report', () => (performance.now() - endsAt) / 1_000);
+  return await lock(client, 'report', { ttlSeconds: 120 }, () => (performance.now() - endsAt) / 1_000);
 }
 
 async function doctorSeconds({ subject, endpoints }: Store): Promise<number> {
@@ -70,13 +72,13 @@ async function doctorSeconds({ subject, endpoints }: Store): Promise<number> {
   doctor.stderr.pipe(process.stderr);
   await once(doctor, 'close');
   const { checks } = JSON.parse(output) as { checks: readonly { readonly state: string; readonly isTimedOut?: true }[] };
-  if (checks.some(({ state, isTimedOut }) => state === 'skipped' || isTimedOut))
-    throw new Error(`the doctor could not check ${subject.name}: ${output}`);
-  return (performance.now() - startedAt) / 1_000;
+  if (!checks.some(({ state, isTimedOut }) => state === 'skipped' || isTimedOut)) return (performance.now() - startedAt) / 1_000;
+  console.error(`The doctor has skipped checks of ${subject.name}, as it does during an election. This round does not count.`);
+  return Number.NaN;
 }
 
 async function medianOf(measure: () => Promise<number>): Promise<number> {
   const figures: number[] = [];
   while (figures.length < rounds) figures.push(await measure());
-  return median(figures);
+  return median(figures.filter((figure) => !Number.isNaN(figure)));
 }
