@@ -1,8 +1,6 @@
 {{/* Template of the members' pods. A change of its fields restarts the members of every install. */}}
 {{- define "conclave.member" -}}
 {{- $members := dict "matchLabels" (include "conclave.selector" . | fromYaml) -}}
-{{- $hasOwnTmp := false -}}
-{{- range .Values.extraVolumeMounts }}{{ if and (kindIs "map" .) (has .mountPath (list "/tmp" "/tmp/")) }}{{ $hasOwnTmp = true }}{{ end }}{{ end -}}
 metadata:
   {{- include "conclave.metadata" (dict "root" . "isPod" true "labels" .Values.podLabels "annotations" .Values.podAnnotations) | nindent 2 }}
 spec:
@@ -56,6 +54,10 @@ spec:
       env:
         - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
         - { name: CONCLAVE_SECRET_FILE, value: /run/conclave/secret/cluster.secret }
+        {{- if not (contains "\"name\":\"TMPDIR\"" (toJson .Values.extraEnv)) }}
+        # `conclave import -` copies its input there. An emptyDir would make `kubectl drain` refuse the pod.
+        - { name: TMPDIR, value: /var/lib/conclave }
+        {{- end }}
         {{- include "conclave.entries" .Values.extraEnv | indent 8 }}
       ports:
         - { name: client, containerPort: 2379 }
@@ -68,18 +70,11 @@ spec:
         # Whole folders, because a subPath would miss later changes.
         - { name: peers, mountPath: /run/conclave/peers, readOnly: true }
         - { name: secret, mountPath: /run/conclave/secret, readOnly: true }
-        {{- if not $hasOwnTmp }}
-        # `conclave import -` copies its input there.
-        - { name: conclave-tmp, mountPath: /tmp }
-        {{- end }}
         {{- include "conclave.entries" .Values.extraVolumeMounts | indent 8 }}
   volumes:
     - name: peers
       configMap: { name: {{ .Release.Name }}-peers }
     - name: secret
       secret: { secretName: {{ include "conclave.text" .Values.secretName | quote }}, defaultMode: 0440 }
-    {{- if not $hasOwnTmp }}
-    - { name: conclave-tmp, emptyDir: {} }
-    {{- end }}
     {{- include "conclave.entries" .Values.extraVolumes | indent 4 }}
 {{- end }}

@@ -55,7 +55,6 @@ export async function podsOf(set: StatefulSet, kubernetes: Kubernetes, dir: stri
   const { containers, securityContext, volumes } = set.spec.template.spec;
   const [container] = containers;
   for (const { name, configMap, secret } of volumes) {
-    if (configMap === undefined && secret === undefined) continue;
     const path = secret ? `secrets/${secret.secretName}` : `configmaps/${configMap?.name}`;
     const { data } = await kubernetes.request<{ data: Record<string, string> }>(`/api/v1/namespaces/${namespace}/${path}`);
     // The kubelet writes a new folder, and then replaces one link.
@@ -72,7 +71,7 @@ export async function podsOf(set: StatefulSet, kubernetes: Kubernetes, dir: stri
   }
 
   function sourceOf(volume: string, pod: string): string {
-    if (volumes.some(({ name, configMap, secret }) => name === volume && (configMap ?? secret) !== undefined)) return `${dir}/${volume}`;
+    if (!set.spec.volumeClaimTemplates.some(({ metadata }) => metadata.name === volume)) return `${dir}/${volume}`;
     const claim = `${dir}/${volume}-${pod}`;
     mkdirSync(`${claim}/lost+found`, { recursive: true, mode: 0o700 });
     chownSync(claim, 0, securityContext.fsGroup);
