@@ -1,9 +1,10 @@
-/** Runs the units, the image and the Compose file in a virtual machine: `npm run guest [-- STAGE…]`. See docs/internals/proofs.md. */
+/** Runs the units, the image, the Compose file and the chart in a virtual machine: `npm run guest [-- STAGE…]`. See docs/internals/proofs.md. */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { systemHas } from '@conclave/testkit';
 import { baseImage, buildImage, runCompose } from './containers.ts';
 import { Guest } from './guest.ts';
+import { prepareNode, runChart } from './kubernetes.ts';
 import { guide, step } from './steps.ts';
 import { runUnits } from './units.ts';
 
@@ -33,11 +34,13 @@ const stages: Record<string, () => void | Promise<void>> = {
   units: () => inGuest('units', 'disk', runUnits),
   image: () => inGuest('image', 'disk', buildImage),
   compose: () => inGuest('compose', 'image', runCompose),
+  node: () => inGuest('node', 'image', prepareNode),
+  chart: () => inGuest('chart', 'node', runChart),
 };
 
 const names = process.argv.length > 2 ? process.argv.slice(2) : Object.keys(stages);
 if (!names.every((name) => Object.hasOwn(stages, name))) throw new Error(`the stages are ${Object.keys(stages).join(', ')}`);
-const hasTools = spawnSync('bash', ['-c', 'hash qemu-system-x86_64 debootstrap dpkg-scanpackages mkfs.ext4']).status === 0;
+const hasTools = spawnSync('bash', ['-c', 'hash qemu-system-x86_64 debootstrap dpkg-scanpackages mkfs.ext4 micromamba']).status === 0;
 if (!systemHas('root') || process.arch !== 'x64' || !hasTools)
-  throw new Error('the guest needs root on Debian for x86-64, with qemu-system-x86, debootstrap, dpkg-dev and e2fsprogs');
+  throw new Error('the guest needs root on Debian for x86-64, with qemu-system-x86, debootstrap, dpkg-dev, e2fsprogs and micromamba');
 for (const name of names) await stages[name]!();

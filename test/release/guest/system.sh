@@ -42,6 +42,15 @@ make_system() {
   inside system systemctl disable docker containerd nfs-server apt-daily.timer apt-daily-upgrade.timer
 }
 
+make_kubernetes() {
+  inside system apt-get install -y --no-install-recommends catatonit containernetworking-plugins etcd-server openssl
+  inside system apt-get clean
+  inside system systemctl disable etcd
+  micromamba create --yes --quiet --prefix "$PWD/kubernetes" --channel conda-forge \
+    kubernetes-{client,node,server} kubernetes-helm coredns
+  cp kubernetes/bin/{kubectl,kubelet,kube-apiserver,kube-controller-manager,kube-scheduler,helm,coredns} system/usr/local/bin/
+}
+
 # Like Node's slim image, this one lacks the packages that the Containerfile installs. Its apt finds them in a folder.
 make_image() {
   cp -a base image
@@ -55,4 +64,4 @@ make_image() {
 }
 
 node_version=$2
-for name in debian base system image; do step $name; done
+for name in debian base system kubernetes image; do step $name; done
