@@ -27,9 +27,28 @@ export function parseBlocks(markdown: string): CodeBlock[] {
   });
 }
 
+/** Returns the sections of level 2 of a page by their anchors, each as a page of its own: its headings move up by one level. */
+export function sectionsOf(file: string): ReadonlyMap<string, string> {
+  const [, ...sections] = readFileSync(file, 'utf8').split(/^(?=## )/m);
+  const anchorOf = (text: string): string =>
+    `${/^## (.*)/.exec(text)?.[1]}`
+      .toLowerCase()
+      .replaceAll(/[^\p{L}\p{N} _-]/gu, '')
+      .replaceAll(' ', '-');
+  return new Map(sections.map((text) => [anchorOf(text), text.replaceAll(/^#(?=#+ )/gm, '')]));
+}
+
+/** Returns the text of a page, or with `FILE#anchor` of one of its {@link sectionsOf}. */
+export function readPage(page: string): string {
+  const [file = '', anchor] = page.split('#');
+  const text = anchor === undefined ? readFileSync(file, 'utf8') : sectionsOf(file).get(anchor);
+  if (text === undefined) throw new Error(`${file} has no section ${anchor}`);
+  return text;
+}
+
 /** Returns the blocks of a page that are in one of these languages. */
 export function readBlocks(page: string, languages: readonly string[] = ['js', 'ts']): readonly CodeBlock[] {
-  return parseBlocks(readFileSync(page, 'utf8')).filter(({ language }) => languages.includes(language));
+  return parseBlocks(readPage(page)).filter(({ language }) => languages.includes(language));
 }
 
 /** Returns only the code of {@link readBlocks}. */

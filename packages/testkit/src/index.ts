@@ -11,7 +11,7 @@ export { checkHashes, type HashSample } from './checkers/hashes.ts';
 export { RaftSafety } from './checkers/raft-safety.ts';
 export { replay } from './checkers/replay.ts';
 export { type ClusterMember, type ClusterOptions, launchCluster, type MemberOptions, type ProcessCluster } from './cluster-process.ts';
-export { BlockChecklist, blocksOf, type CodeBlock, parseBlocks, readBlocks, withoutBlocks } from './code-blocks.ts';
+export { BlockChecklist, blocksOf, type CodeBlock, parseBlocks, readBlocks, readPage, sectionsOf, withoutBlocks } from './code-blocks.ts';
 export { eventually, within } from './condition.ts';
 export { type EtcdLine, etcdBinary, etcdVersion, launchEtcd, untilHealthy } from './etcd-process.ts';
 export { freePort, freePorts } from './free-port.ts';

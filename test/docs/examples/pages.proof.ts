@@ -1,7 +1,7 @@
 // Compiles and runs the examples of every page. `npm run examples -- guides/locks` selects one page.
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { blocksOf, readBlocks, testTargets } from '@conclave/testkit';
+import { blocksOf, readBlocks, sectionsOf, testTargets } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { pagesIn } from '../markdown.ts';
 import { compilerErrors, writeProject } from './example-project.ts';
@@ -11,7 +11,12 @@ import { checkFirstExample, checkPrograms, type Expectation } from './runner.ts'
 
 const readmes = pagesIn('packages').filter((page) => /^packages\/[^/]+\/README\.md$/.test(page));
 const pagesWithExamples = ['README.md', ...readmes, ...pagesIn('docs')].filter((page) => blocksOf(page).length > 0);
-const pages = pagesWithExamples.filter((page) => !continuesGuide(page));
+/** A page with an expectation for a section has independent sections, each of which is tested like a page. */
+const partsOf = (page: string): readonly string[] =>
+  Object.keys(expectations).some((key) => key.startsWith(`${page}#`))
+    ? [...sectionsOf(page).keys()].map((anchor) => `${page}#${anchor}`).filter((part) => blocksOf(part).length > 0)
+    : [page];
+const pages = pagesWithExamples.filter((page) => !continuesGuide(page)).flatMap(partsOf);
 
 const expectationsOf = (page: string): readonly Expectation[] => [expectations[page] ?? {}].flat();
 
@@ -29,7 +34,7 @@ let compilerOutput: string | undefined;
 function compileOnce(): string {
   if (compilerOutput !== undefined) return compilerOutput;
   const dir = join('.cache', 'page-programs');
-  const sources = pages.map((page) => ({ name: page, place: page, examples: programsToCompile(page) }));
+  const sources = pages.map((page) => ({ name: page.replace('#', '-'), place: page, examples: programsToCompile(page) }));
   const programs = writeProject(sources, { dir, givenNames: new Set(), address: '127.0.0.1:2379' });
   // Guards against a failure to find the programs.
   expect(programs.length).toBeGreaterThan(pages.length);
@@ -74,6 +79,11 @@ test('finds the pages with examples', () => {
   expect(pages).toEqual(
     expect.arrayContaining(['README.md', 'packages/sdk/README.md', 'docs/guides/locks.md', 'docs/reference/server.md']),
   );
+});
+
+test('a page with independent sections has no example above them', () => {
+  const counted = (page: string): number => partsOf(page).flatMap((part) => blocksOf(part)).length;
+  expect(pagesWithExamples.filter((page) => counted(page) !== blocksOf(page).length)).toEqual([]);
 });
 
 test('expectations name only pages that begin a program', () => {

@@ -1,6 +1,6 @@
 // Joins the code blocks of a page into programs, by the rules in CONTRIBUTING.md.
 import { existsSync, readFileSync } from 'node:fs';
-import { blocksOf } from '@conclave/testkit';
+import { blocksOf, readPage } from '@conclave/testkit';
 
 export interface ProgramOptions {
   /** Words after the opening fence of the blocks to take. Default: `js` and `ts`. */
@@ -27,7 +27,7 @@ export function continuesGuide(page: string): boolean {
 
 /** Returns true if the page says that its first example does not exit by itself. */
 export function keepsRunning(page: string): boolean {
-  return /later\s+examples\s+continue\s+it/.test(readFileSync(page, 'utf8'));
+  return /later\s+examples\s+continue\s+it/.test(readPage(page));
 }
 
 /** Returns the programs of a page, without its first example if no block continues that. */
