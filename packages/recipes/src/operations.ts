@@ -40,9 +40,9 @@ export type { ProcessInfo } from './core/identity.ts';
 export type { Change, ChangeEdit, ChangeKind, ChangeList, HistoryOptions } from './core/journal/history.ts';
 export type { Authorship, Edit } from './core/journal/journal.ts';
 export type { ManualChange } from './core/journal/manual-changes.ts';
-export type { Listing, Problem } from './core/operations/listing.ts';
-export type { NameFilter } from './core/operations/name-filter.ts';
-export type { Changed, ChangeOptions } from './core/operations/operator.ts';
+export type { Listing, Problem } from './core/listings/listing.ts';
+export type { NameFilter } from './core/listings/name-filter.ts';
+export type { Changed, ChangeOptions } from './core/operator.ts';
 export type { CallOptions } from './core/options.ts';
 export type { Death, Loss } from './core/presence/deaths.ts';
 export type {

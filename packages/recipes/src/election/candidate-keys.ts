@@ -3,7 +3,7 @@
 import { type KeyValue, type Lease, type Namespace, retry } from '@conclave/sdk';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
-import { parseRecord } from '../core/operations/listing.ts';
+import { parseRecord } from '../core/listings/listing.ts';
 import { presenceKeysOf, presenceRootOf } from '../core/presence/presence.ts';
 import type { Contender } from '../waitlist/queues.ts';
 

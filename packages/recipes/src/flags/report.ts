@@ -4,7 +4,7 @@ import { onAbort, randomId, sleep } from '@conclave/sdk/internal';
 import { nameOfPart, namePart } from '../core/arguments.ts';
 import { processOf, scriptName } from '../core/identity.ts';
 import { isObject } from '../core/json-text.ts';
-import { type Problem, parseRecord } from '../core/operations/listing.ts';
+import { type Problem, parseRecord } from '../core/listings/listing.ts';
 import { type Declaration, type FlagType, flagTypes, typeOfFlag } from './definition/declaration.ts';
 import type { FlagInfo } from './editing/flag-info.ts';
 import { FlagLayout, reportsRoot } from './layout.ts';

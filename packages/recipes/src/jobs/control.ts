@@ -6,7 +6,7 @@ import { type ChangeSource, undoWrites } from '../core/journal/history.ts';
 import { authorshipIn, authorshipRules } from '../core/journal/journal.ts';
 import { recordedUndo } from '../core/journal/recorded-change.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
-import { type ChangeOptions, changeTable, OperationTable } from '../core/operations/operator.ts';
+import { type ChangeOptions, changeTable, OperationTable } from '../core/operator.ts';
 import { anything, type CallOptions, requestOf } from '../core/options.ts';
 import { controlRoot, type JobKeys, keysOf, nameIn } from './layout.ts';
 import { isoOf } from './run.ts';

@@ -1,6 +1,6 @@
 import { isConclaveError, isRetryable, prefix, type RequestOptions, retry, type WatchEvent } from '@conclave/sdk';
 import { describeError, type LiveValue } from '@conclave/sdk/internal';
-import type { ChangeOptions } from '../core/operations/operator.ts';
+import type { ChangeOptions } from '../core/operator.ts';
 import { LeasedPresence } from '../core/presence/leased-presence.ts';
 import { presenceKeysOf } from '../core/presence/presence.ts';
 import { atWallTime, later } from '../core/time.ts';

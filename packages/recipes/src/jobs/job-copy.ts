@@ -1,5 +1,5 @@
 import type { KeyValue, WatchEvent } from '@conclave/sdk';
-import type { Problem } from '../core/operations/listing.ts';
+import type { Problem } from '../core/listings/listing.ts';
 import type { Reading } from './job-store.ts';
 import type { JobKeys } from './layout.ts';
 import type { JobRun } from './run.ts';

@@ -18,7 +18,7 @@ import {
   type WatchEvent,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
-import type { Problem } from '../core/operations/listing.ts';
+import type { Problem } from '../core/listings/listing.ts';
 import type { JobKeys } from './layout.ts';
 import { isSamePattern, storedPattern } from './pattern.ts';
 import type { PatternHistory } from './pattern-history.ts';

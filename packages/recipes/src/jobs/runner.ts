@@ -1,6 +1,6 @@
 import type { LiveValue } from '@conclave/sdk/internal';
 import type { Authorship } from '../core/journal/journal.ts';
-import type { ChangeOptions } from '../core/operations/operator.ts';
+import type { ChangeOptions } from '../core/operator.ts';
 import type { JobOrder, JobRun } from './run.ts';
 
 /** Reason why a schedule does not work as it should. */

@@ -4,7 +4,7 @@ import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { offlineClient } from '../core/offline.ts';
-import type { Changed, ChangeOptions } from '../core/operations/operator.ts';
+import type { Changed, ChangeOptions } from '../core/operator.ts';
 import { anything, OptionTable } from '../core/options.ts';
 import { commandOf, type RunOptions } from './control.ts';
 import { FixedRunner } from './fixed-runner.ts';

@@ -1,7 +1,7 @@
 import { isConclaveError, type KeyValue } from '@conclave/sdk';
 import { timeIn } from '../core/identity.ts';
 import { parseJson } from '../core/json-text.ts';
-import { type Problem, parseRecord } from '../core/operations/listing.ts';
+import { type Problem, parseRecord } from '../core/listings/listing.ts';
 import type { JobKeys } from './layout.ts';
 import { type Pattern, readPattern } from './pattern.ts';
 import { type JobOrder, type JobRequest, type JobRun, orderIn, readRun, requiredTime, runsMax } from './run.ts';

@@ -1,6 +1,6 @@
 import type { KeyValue } from '@conclave/sdk';
 import { type ProcessInfo, processIn, timeIn } from '../../core/identity.ts';
-import { type Problem, parseRecord } from '../../core/operations/listing.ts';
+import { type Problem, parseRecord } from '../../core/listings/listing.ts';
 import { type LayerAddress, namesIn, namesOf, prefixBelow, root } from '../storage/layout.ts';
 import { type Verdict, verdictsIn } from '../storage/verdicts.ts';
 import type { JsonSchema } from '../validation/json-schema.ts';

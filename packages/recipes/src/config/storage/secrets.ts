@@ -1,7 +1,7 @@
 import type { KeyValue, Namespace, RequestOptions } from '@conclave/sdk';
 import { journalRoot, readEntry } from '../../core/journal/journal.ts';
 import { parseJson } from '../../core/json-text.ts';
-import { type Listing, type Problem, readListing } from '../../core/operations/listing.ts';
+import { type Listing, type Problem, readListing } from '../../core/listings/listing.ts';
 import { areRelated, isTooDeep, setsPath } from '../values/setting.ts';
 import { isAuthorKey, isNoteKey, locate, namesIn, namesOf, pathIn, placeOf, prefixBelow, prefixesAround, root, textOf } from './layout.ts';
 import { isTrialKey, parseTrial, settingKeyOf, triedSettingIn } from './trial-record.ts';

@@ -17,7 +17,7 @@ import { invalidArgument, unknownNameError } from '../errors.ts';
 import type { ProcessInfo } from '../identity.ts';
 import { parseJson } from '../json-text.ts';
 import { etcdStore, type Snapshot, type Writes } from '../key-store.ts';
-import { type Listing, liveListing, type Problem, readableParts, watchParts } from '../operations/listing.ts';
+import { type Listing, liveListing, type Problem, readableParts, watchParts } from '../listings/listing.ts';
 import { anything, assertValue, type Rules, wholeNumber } from '../options.ts';
 import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
 import { replayHistory } from './replay.ts';

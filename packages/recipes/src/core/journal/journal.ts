@@ -2,7 +2,7 @@ import { type KeyRange, type KeyValue, type Namespace, prefix, type RequestOptio
 import { randomId } from '@conclave/sdk/internal';
 import { type ProcessInfo, processIn, processOf, timeIn } from '../identity.ts';
 import { etcdStore, type Snapshot, type Writes } from '../key-store.ts';
-import { type Problem, parseRecord } from '../operations/listing.ts';
+import { type Problem, parseRecord } from '../listings/listing.ts';
 import { assertValue, type Rules, rule } from '../options.ts';
 
 /** Author and reason of a change, which the journal records. */

@@ -1,6 +1,6 @@
 import type { Namespace } from '@conclave/sdk';
 import { etcdStore } from '../key-store.ts';
-import type { Changed, ChangeOptions, Operator } from '../operations/operator.ts';
+import type { Changed, ChangeOptions, Operator } from '../operator.ts';
 import { compareAndSwap, type Swap } from './compare-and-swap.ts';
 import { type Undo, undoWrites } from './history.ts';
 import { authorshipIn, type Recording } from './journal.ts';

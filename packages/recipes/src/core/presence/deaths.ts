@@ -3,7 +3,7 @@
 import { del, get, type KeyValue, key, type ListResult, list, type Namespace, type Operation, prefix, put } from '@conclave/sdk';
 import { sleep } from '@conclave/sdk/internal';
 import { type ProcessInfo, processIn, timeIn } from '../identity.ts';
-import { parseRecord } from '../operations/listing.ts';
+import { parseRecord } from '../listings/listing.ts';
 
 /** Keys that tell the dead processes of one name from the live ones. */
 export interface LedgerKeys {

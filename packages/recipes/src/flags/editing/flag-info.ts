@@ -1,6 +1,6 @@
 import type { JsonValue } from '@conclave/sdk';
 import type { StoredKey } from '../../core/key-store.ts';
-import type { Problem } from '../../core/operations/listing.ts';
+import type { Problem } from '../../core/listings/listing.ts';
 import type { FlagContext, FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagSet } from '../evaluation/flag-set.ts';
 import type { FlagLayout } from '../layout.ts';

@@ -3,7 +3,7 @@ import { warnOfRefusal } from '../../core/journal/compare-and-swap.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import { authorshipIn, writeEntry } from '../../core/journal/journal.ts';
 import { etcdStore } from '../../core/key-store.ts';
-import type { ChangeOptions, Operator } from '../../core/operations/operator.ts';
+import type { ChangeOptions, Operator } from '../../core/operator.ts';
 import { requestOf } from '../../core/options.ts';
 
 /**

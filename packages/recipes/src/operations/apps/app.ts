@@ -1,6 +1,6 @@
 import type { ProcessInfo } from '../../core/identity.ts';
 import type { Change } from '../../core/journal/history.ts';
-import type { Listing } from '../../core/operations/listing.ts';
+import type { Listing } from '../../core/listings/listing.ts';
 import type { Absence } from '../core/absence.ts';
 import type { Area, Finding, Notice } from '../doctor/finding.ts';
 import type { JobInfo } from '../jobs/job-list.ts';

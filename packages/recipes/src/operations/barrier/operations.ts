@@ -17,9 +17,9 @@ import type { ChangeSource } from '../../core/journal/history.ts';
 import { authorshipRules } from '../../core/journal/journal.ts';
 import { recordedChange } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../../core/key-store.ts';
-import { type Listing, type ListQuery, type Problem, parseRecord } from '../../core/operations/listing.ts';
-import { NamedList, type NameFilter, type Selection } from '../../core/operations/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operations/operator.ts';
+import { type Listing, type ListQuery, type Problem, parseRecord } from '../../core/listings/listing.ts';
+import { NamedList, type NameFilter, type Selection } from '../../core/listings/name-filter.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, notNull, oneOf } from '../../core/options.ts';
 import { changesBelow, entriesBelow } from '../core/named-keys.ts';
 

@@ -1,5 +1,5 @@
 import { isConclaveError, type KeyRange, type Namespace, type RequestOptions } from '@conclave/sdk';
-import { type Listing, type Problem, readableParts } from '../../core/operations/listing.ts';
+import { type Listing, type Problem, readableParts } from '../../core/listings/listing.ts';
 
 /** Lease with the keys that end with it. */
 export interface LeaseSummary {

@@ -1,8 +1,8 @@
 import type { Client, Feed, Namespace, RequestOptions } from '@conclave/sdk';
 import { onAbort, pause, withCaller } from '@conclave/sdk/internal';
 import { invalidArgument } from '../../core/errors.ts';
-import { liveListing } from '../../core/operations/listing.ts';
-import { OperationTable, readTable } from '../../core/operations/operator.ts';
+import { liveListing } from '../../core/listings/listing.ts';
+import { OperationTable, readTable } from '../../core/operator.ts';
 import { aPositiveNumber, assertValue, type CallOptions, either, OptionTable, oneOf, wholeNumber } from '../../core/options.ts';
 import { type LeaseList, readLeases } from './leases.ts';
 import type { ClusterStatus } from './status.ts';

@@ -1,7 +1,7 @@
 import { type CertificateInfo, type Client, isConclaveError, type Member, type MemberInspection, type RequestOptions } from '@conclave/sdk';
 import { pause } from '@conclave/sdk/internal';
 import { recipeError } from '../../core/errors.ts';
-import type { Problem } from '../../core/operations/listing.ts';
+import type { Problem } from '../../core/listings/listing.ts';
 import { controllerUnder, later } from '../../core/time.ts';
 import { Compaction } from './compaction.ts';
 import { askServePorts, isServing, machinesOf, type ServePage } from './machines.ts';

@@ -1,5 +1,5 @@
 import type { AlarmType, CertificateInfo } from '@conclave/sdk';
-import type { Listing } from '../../core/operations/listing.ts';
+import type { Listing } from '../../core/listings/listing.ts';
 import type { MachineInfo } from './machines.ts';
 
 /** Member of the cluster. The values that it reports itself are null if it did not answer. */

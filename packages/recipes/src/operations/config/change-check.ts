@@ -5,7 +5,7 @@ import { type JsonSchema, unknownName } from '../../config/validation/json-schem
 import { areRelated, partsOf, type Setting, winningSetting } from '../../config/values/setting.ts';
 import type { Change, ChangeEdit } from '../../core/journal/history.ts';
 import type { Writes } from '../../core/key-store.ts';
-import type { Listing, Problem } from '../../core/operations/listing.ts';
+import type { Listing, Problem } from '../../core/listings/listing.ts';
 import { readBySchema, unknownValue } from './json-schema-validator.ts';
 import { StoredLayers } from './stored-layers.ts';
 

@@ -24,7 +24,7 @@ import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { type ChangeSource, undoWrites } from '../../core/journal/history.ts';
 import type { Authorship } from '../../core/journal/journal.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
-import { readableParts, readListing } from '../../core/operations/listing.ts';
+import { readableParts, readListing } from '../../core/listings/listing.ts';
 import { type CheckResult, checkChange } from './change-check.ts';
 import { StoredLayers } from './stored-layers.ts';
 import { toPlace } from './target.ts';

@@ -18,7 +18,7 @@ import { invalidArgument } from '../../core/errors.ts';
 import { type Authorship, editBytesMax } from '../../core/journal/journal.ts';
 import { adopt, type ManualChange, manualChanges } from '../../core/journal/manual-changes.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
-import type { Problem } from '../../core/operations/listing.ts';
+import type { Problem } from '../../core/listings/listing.ts';
 import { aBoolean, aRevision, type Rules } from '../../core/options.ts';
 import { checkImport } from './import-check.ts';
 import { adviceWithoutReports, overridden } from './import-reach.ts';

@@ -8,7 +8,7 @@ import { recipeError } from '../../core/errors.ts';
 import { describeProcess } from '../../core/identity.ts';
 import type { Authorship } from '../../core/journal/journal.ts';
 import type { Writes } from '../../core/key-store.ts';
-import { readListing } from '../../core/operations/listing.ts';
+import { readListing } from '../../core/listings/listing.ts';
 import { writeChecked } from './editing.ts';
 import { LayerContent } from './layer-content.ts';
 import { type ProcessProgress, progressOf, type SettingsProgress } from './progress.ts';

@@ -4,7 +4,7 @@ import { type LayerAddress, Layout, prefixBelow, prefixesAround, type Stored, su
 import { Secrets, secretRoot } from '../../config/storage/secrets.ts';
 import { depthMax, isTooDeep, merged, type Setting, setsPath, valueAt, winningSetting } from '../../config/values/setting.ts';
 import type { Choose } from '../../config/values/typed-text.ts';
-import { type Listing, type Problem, readListing } from '../../core/operations/listing.ts';
+import { type Listing, type Problem, readListing } from '../../core/listings/listing.ts';
 import { withLocal } from './change-check.ts';
 import { readBySchema } from './json-schema-validator.ts';
 import { jsonText, type Leaf, leavesIn, spelled, yamlLines } from './spelling.ts';

@@ -16,9 +16,9 @@ import {
 } from '../../core/journal/history.ts';
 import { authorshipIn, authorshipRules } from '../../core/journal/journal.ts';
 import { assertKeptAsJson } from '../../core/json-text.ts';
-import { type Listing, type ListQuery, type Problem, readListing, watchListing } from '../../core/operations/listing.ts';
-import { NamedList, type NameFilter } from '../../core/operations/name-filter.ts';
-import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../../core/operations/operator.ts';
+import { type Listing, type ListQuery, type Problem, readListing, watchListing } from '../../core/listings/listing.ts';
+import { NamedList, type NameFilter } from '../../core/listings/name-filter.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../../core/operator.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule, shared } from '../../core/options.ts';
 import { checkChange, type SettingsCheck } from './change-check.ts';
 import { previewChange } from './change-preview.ts';

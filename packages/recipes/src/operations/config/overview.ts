@@ -9,7 +9,7 @@ import { defaultsFor, type JsonSchema, unknownName } from '../../config/validati
 import { areRelated, type ConfigLayer, isPlain, merged, partsOf, type Setting, setsPath, valueAt } from '../../config/values/setting.ts';
 import { unknownNameError } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Listing, Problem } from '../../core/operations/listing.ts';
+import type { Listing, Problem } from '../../core/listings/listing.ts';
 import { unusable, withLocal } from './change-check.ts';
 import { readBySchema, unknownValue } from './json-schema-validator.ts';
 import { fieldAt, pathsIn, type SettingField } from './setting-field.ts';

@@ -12,7 +12,7 @@ import { type ReportedProcess, reportsIn, type SettingIssue } from '../../config
 import { type LayerAddress, locate, placeOf, prefixBelow, prefixesAround, storedLayers, subjectOf } from '../../config/storage/layout.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Listing, Problem } from '../../core/operations/listing.ts';
+import type { Listing, Problem } from '../../core/listings/listing.ts';
 
 /** Answer of a process to a change. */
 export interface ProcessProgress {

@@ -1,6 +1,6 @@
 import { reportsIn, type SettingIssue } from '../../config/reports/report.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { ListQuery } from '../../core/operations/listing.ts';
+import type { ListQuery } from '../../core/listings/listing.ts';
 import { directoryQuery } from './target.ts';
 
 /** Service with processes that refuse a setting in the store. */

@@ -1,6 +1,6 @@
 import { type LayerAddress, Layout, locate, placeOf, type Stored, type StoredKey, subjectOf } from '../../config/storage/layout.ts';
 import { depthMax, isTooDeep, type Setting } from '../../config/values/setting.ts';
-import type { Problem } from '../../core/operations/listing.ts';
+import type { Problem } from '../../core/listings/listing.ts';
 
 /** Largest value that the operations show. */
 const valueCharactersMax = 512 * 1_024;

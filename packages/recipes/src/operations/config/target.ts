@@ -15,7 +15,7 @@ import { markIn, secretRoot } from '../../config/storage/secrets.ts';
 import type { StoredLayer } from '../../config/values/setting.ts';
 import { assertName } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
-import type { Listing, ListQuery, Problem } from '../../core/operations/listing.ts';
+import type { Listing, ListQuery, Problem } from '../../core/listings/listing.ts';
 import { anything, OptionTable } from '../../core/options.ts';
 
 /** Layer in the store. A text is the name of a service in the environment `default`. */

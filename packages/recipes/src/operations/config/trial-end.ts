@@ -16,7 +16,7 @@ import { describeProcess } from '../../core/identity.ts';
 import { compareAndSwap } from '../../core/journal/compare-and-swap.ts';
 import { type Authorship, type Edit, entriesFrom } from '../../core/journal/journal.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
-import { parseRecord } from '../../core/operations/listing.ts';
+import { parseRecord } from '../../core/listings/listing.ts';
 import type { Verdict } from '../core/stages.ts';
 import { writeChecked } from './editing.ts';
 

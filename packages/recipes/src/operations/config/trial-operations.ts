@@ -6,7 +6,7 @@ import { unknownNameError } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import { authorshipIn, authorshipRules } from '../../core/journal/journal.ts';
 import { etcdStore } from '../../core/key-store.ts';
-import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operations/operator.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
 import { aBoolean, aRevision, notNull, rule } from '../../core/options.ts';
 import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts';
 import { fileRules, planImport, type SettingsFileOptions } from './import-plan.ts';

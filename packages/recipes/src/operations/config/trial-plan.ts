@@ -20,7 +20,7 @@ import { invalidArgument } from '../../core/errors.ts';
 import { describeProcess, type ProcessInfo, processOf } from '../../core/identity.ts';
 import { assertKeptAsJson } from '../../core/json-text.ts';
 import type { Writes } from '../../core/key-store.ts';
-import { type Listing, readListing } from '../../core/operations/listing.ts';
+import { type Listing, readListing } from '../../core/listings/listing.ts';
 import { defaultSoakMs, type Stage, type StageOptions, toStages } from '../core/stages.ts';
 import { checkChange } from './change-check.ts';
 import { planOf, refusalOf } from './editing.ts';

@@ -6,8 +6,8 @@ import { type ProcessInfo, processIn, timeIn } from '../../core/identity.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import { recordedChange } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Targets, Writes } from '../../core/key-store.ts';
-import { type Problem, parseRecord } from '../../core/operations/listing.ts';
-import type { Changed, ChangeOptions, Operator } from '../../core/operations/operator.ts';
+import { type Problem, parseRecord } from '../../core/listings/listing.ts';
+import type { Changed, ChangeOptions, Operator } from '../../core/operator.ts';
 import { type Ledger, type Loss, lossIn } from '../../core/presence/deaths.ts';
 import { type AbsenceKind, type PresenceKeys, presenceKeysOf, presenceRoot, warnOfRecord } from '../../core/presence/presence.ts';
 

@@ -15,7 +15,7 @@ import {
   undoChange,
 } from '../../core/journal/history.ts';
 import { authorshipIn } from '../../core/journal/journal.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../../core/operations/operator.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../../core/operator.ts';
 import { anything, type CallOptions, OptionTable } from '../../core/options.ts';
 import { type LaterChanges, laterChanges } from './later-changes.ts';
 

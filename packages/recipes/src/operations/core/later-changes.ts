@@ -1,7 +1,7 @@
 import type { Namespace, RequestOptions } from '@conclave/sdk';
 import { type ChangeList, type ChangeSource, readHistory } from '../../core/journal/history.ts';
 import { entriesMax, journalRoot } from '../../core/journal/journal.ts';
-import { readableParts } from '../../core/operations/listing.ts';
+import { readableParts } from '../../core/listings/listing.ts';
 
 /**
  * Next recorded changes after a revision, oldest first. `revision` is the one to continue from.

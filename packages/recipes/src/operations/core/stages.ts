@@ -6,7 +6,7 @@ import { invalidArgument } from '../../core/errors.ts';
 import { failureWithin } from '../../core/failure-reason.ts';
 import { authorshipRules } from '../../core/journal/journal.ts';
 import { Lifetime } from '../../core/lifetime.ts';
-import type { ChangeOptions } from '../../core/operations/operator.ts';
+import type { ChangeOptions } from '../../core/operator.ts';
 import { aFunction, type CallOptions, type Rules, required, rule } from '../../core/options.ts';
 
 /** Argument of the option `check`. */

@@ -1,6 +1,6 @@
 import type { Namespace } from '@conclave/sdk';
-import type { ListQuery } from '../../core/operations/listing.ts';
-import type { Selection } from '../../core/operations/name-filter.ts';
+import type { ListQuery } from '../../core/listings/listing.ts';
+import type { Selection } from '../../core/listings/name-filter.ts';
 import { valueMax } from '../../counter/layout.ts';
 import { type CounterInfo, type CounterList, counterQuery } from '../counter/operations.ts';
 import { type RateLimitInfo, type RateLimitList, rateLimitQuery } from '../rate-limit/operations.ts';

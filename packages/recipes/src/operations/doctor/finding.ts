@@ -1,5 +1,5 @@
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Listing, Problem } from '../../core/operations/listing.ts';
+import type { Listing, Problem } from '../../core/listings/listing.ts';
 
 /**
  * Part of the store that the doctor examines. `barriers` includes latches, and `counters` includes ids and rate limits.

@@ -1,8 +1,8 @@
 import { type Feed, isConclaveError, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { onAbort, pause, waitUntil } from '@conclave/sdk/internal';
 import { recipeError } from '../../core/errors.ts';
-import { type Listing, type ListingSource, type ListQuery, liveListing, readListing, watchListing } from '../../core/operations/listing.ts';
-import { Selection } from '../../core/operations/name-filter.ts';
+import { type Listing, type ListingSource, type ListQuery, liveListing, readListing, watchListing } from '../../core/listings/listing.ts';
+import { Selection } from '../../core/listings/name-filter.ts';
 import { aPositiveNumber, type CallOptions, OptionTable } from '../../core/options.ts';
 import { controllerUnder } from '../../core/time.ts';
 import { type ElectionRecords, followQueues, type Queue, readQueues } from '../../waitlist/queues.ts';

@@ -2,7 +2,7 @@
 
 import type { Namespace } from '@conclave/sdk';
 import { pause } from '@conclave/sdk/internal';
-import type { Listing } from '../../core/operations/listing.ts';
+import type { Listing } from '../../core/listings/listing.ts';
 import { absenceCodes } from './absence-faults.ts';
 import type { Examination, LongWait } from './finding.ts';
 import type { Source } from './source.ts';

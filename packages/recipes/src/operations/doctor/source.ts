@@ -1,5 +1,5 @@
 import type { Feed, RequestOptions } from '@conclave/sdk';
-import type { Listing } from '../../core/operations/listing.ts';
+import type { Listing } from '../../core/listings/listing.ts';
 import type { Area, Examination } from './finding.ts';
 
 /** List from which one or two areas are examined. */

@@ -1,5 +1,5 @@
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Listing } from '../../core/operations/listing.ts';
+import type { Listing } from '../../core/listings/listing.ts';
 import type { BarrierInfo } from '../barrier/operations.ts';
 import type { SettingsUse } from '../config/refusing-services.ts';
 import type { ElectionList } from '../election/operations.ts';

@@ -1,8 +1,8 @@
 import type { Feed } from '@conclave/sdk';
 import { toName } from '../../core/arguments.ts';
-import type { Listing } from '../../core/operations/listing.ts';
-import type { NameFilter } from '../../core/operations/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operations/operator.ts';
+import type { Listing } from '../../core/listings/listing.ts';
+import type { NameFilter } from '../../core/listings/name-filter.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { markOf, processOfCandidate } from '../../election/candidate-keys.ts';
 import {

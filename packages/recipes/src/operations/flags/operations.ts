@@ -13,9 +13,9 @@ import {
 } from '../../core/journal/history.ts';
 import { authorshipIn } from '../../core/journal/journal.ts';
 import { etcdStore } from '../../core/key-store.ts';
-import { isReadable, type Listing, type ListQuery, type Problem, readListing, watchListing } from '../../core/operations/listing.ts';
-import { filterRules, type NameFilter, Selection } from '../../core/operations/name-filter.ts';
-import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../../core/operations/operator.ts';
+import { isReadable, type Listing, type ListQuery, type Problem, readListing, watchListing } from '../../core/listings/listing.ts';
+import { filterRules, type NameFilter, Selection } from '../../core/listings/name-filter.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../../core/operator.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule } from '../../core/options.ts';
 import { holdingTime } from '../../core/time.ts';
 import type { PlainFlag } from '../../flags/definition/declaration.ts';

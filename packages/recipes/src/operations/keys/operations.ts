@@ -17,8 +17,8 @@ import {
 } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
-import { type Listing, liveListing, watchParts } from '../../core/operations/listing.ts';
-import { type Changed, OperationTable, readTable } from '../../core/operations/operator.ts';
+import { type Listing, liveListing, watchParts } from '../../core/listings/listing.ts';
+import { type Changed, OperationTable, readTable } from '../../core/operator.ts';
 import { aFunction, anything, aRevision, type CallOptions, OptionTable, requestOf, wholeNumber } from '../../core/options.ts';
 import { followTree, type KeyName, type KeyTree, nameOf, partsBelow, readTree, type TreeQuery, toBytes, toKey } from './tree.ts';
 import { readDeletions, readVersions, type Version } from './versions.ts';

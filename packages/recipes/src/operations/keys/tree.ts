@@ -9,7 +9,7 @@ import {
   type RequestOptions,
   type WatchEvent,
 } from '@conclave/sdk';
-import { type Listing, liveListing, type Parts, readableParts, watchParts } from '../../core/operations/listing.ts';
+import { type Listing, liveListing, type Parts, readableParts, watchParts } from '../../core/listings/listing.ts';
 
 /** Name of a key or folder. */
 export interface KeyName {

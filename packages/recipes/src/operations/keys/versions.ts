@@ -1,6 +1,6 @@
 import { isConclaveError, type Key, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { replayHistory } from '../../core/journal/replay.ts';
-import type { Parts } from '../../core/operations/listing.ts';
+import type { Parts } from '../../core/listings/listing.ts';
 import { type Bytes, partsBelow, toBytes } from './tree.ts';
 
 /** Write of a key, or its deletion. */

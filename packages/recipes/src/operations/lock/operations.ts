@@ -1,8 +1,8 @@
 import type { Feed } from '@conclave/sdk';
 import type { ChangeSource } from '../../core/journal/history.ts';
-import type { Listing } from '../../core/operations/listing.ts';
-import type { NameFilter } from '../../core/operations/name-filter.ts';
-import { type Changed, OperationTable, type Operator } from '../../core/operations/operator.ts';
+import type { Listing } from '../../core/listings/listing.ts';
+import type { NameFilter } from '../../core/listings/name-filter.ts';
+import { type Changed, OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { readerPart } from '../../waitlist/kind.ts';
 import {

@@ -1,7 +1,7 @@
 import { isConclaveError, type KeyRange, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { withCaller } from '@conclave/sdk/internal';
-import { type Listing, type Problem, readableParts } from '../../core/operations/listing.ts';
-import { OperationTable } from '../../core/operations/operator.ts';
+import { type Listing, type Problem, readableParts } from '../../core/listings/listing.ts';
+import { OperationTable } from '../../core/operator.ts';
 import { type CallOptions, rule, wholeNumber } from '../../core/options.ts';
 import { presenceRoot } from '../../core/presence/presence.ts';
 import { controllerUnder, later } from '../../core/time.ts';

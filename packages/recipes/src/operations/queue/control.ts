@@ -9,7 +9,7 @@ import type { ChangeSource } from '../../core/journal/history.ts';
 import { authorshipIn } from '../../core/journal/journal.ts';
 import { recordedChange, recordedUndo } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../../core/key-store.ts';
-import type { Changed, ChangeOptions, Operator } from '../../core/operations/operator.ts';
+import type { Changed, ChangeOptions, Operator } from '../../core/operator.ts';
 import {
   count,
   countIn,

@@ -14,7 +14,7 @@ import {
 } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { timeIn } from '../../core/identity.ts';
-import type { Listing } from '../../core/operations/listing.ts';
+import type { Listing } from '../../core/listings/listing.ts';
 import {
   entryIn,
   fieldsOf,

@@ -22,9 +22,9 @@ import { invalidArgument } from '../../core/errors.ts';
 import { compareAndSwap, warnOfRefusal } from '../../core/journal/compare-and-swap.ts';
 import { authorshipIn, authorshipRules } from '../../core/journal/journal.ts';
 import { etcdStore } from '../../core/key-store.ts';
-import { type Listing, liveListing, readableParts, watchParts } from '../../core/operations/listing.ts';
-import { filterRules, type NameFilter, Selection } from '../../core/operations/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../../core/operations/operator.ts';
+import { type Listing, liveListing, readableParts, watchParts } from '../../core/listings/listing.ts';
+import { filterRules, type NameFilter, Selection } from '../../core/listings/name-filter.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../../core/operator.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, oneOf, type Rules, rule, wholeNumber } from '../../core/options.ts';
 import {
   count,

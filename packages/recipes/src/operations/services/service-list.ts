@@ -2,7 +2,7 @@ import type { JsonValue, KeyValue } from '@conclave/sdk';
 import { nameOfPart, namePart } from '../../core/arguments.ts';
 import type { Health } from '../../core/health-checker.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import { type Problem, parseRecord } from '../../core/operations/listing.ts';
+import { type Problem, parseRecord } from '../../core/listings/listing.ts';
 import { withoutLogin } from '../../services/address.ts';
 import { type InstanceState, type InstanceValues, misspeltIn, toInstance } from '../../services/instance.ts';
 import { misplacedBecause, ownLayout, type ServiceLayout, servicesRoot } from '../../services/layout.ts';

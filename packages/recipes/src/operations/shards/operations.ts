@@ -1,8 +1,8 @@
 import type { Feed, KeyValue } from '@conclave/sdk';
 import { toName } from '../../core/arguments.ts';
-import type { Listing, ListQuery, Problem } from '../../core/operations/listing.ts';
-import { NamedList, type NameFilter, type Selection } from '../../core/operations/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, type Operator } from '../../core/operations/operator.ts';
+import type { Listing, ListQuery, Problem } from '../../core/listings/listing.ts';
+import { NamedList, type NameFilter, type Selection } from '../../core/listings/name-filter.ts';
+import { type Changed, type ChangeOptions, changeTable, type Operator } from '../../core/operator.ts';
 import type { CallOptions } from '../../core/options.ts';
 import { presenceRootOf } from '../../core/presence/presence.ts';
 import { type Grant, isDisputed, Layout, type ShardMember, shardsRoot } from '../../shards/layout.ts';

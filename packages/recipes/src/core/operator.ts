@@ -1,6 +1,6 @@
 import type { Namespace } from '@conclave/sdk';
-import { type Authorship, authorshipRules } from '../journal/journal.ts';
-import { type CallOptions, callRules, OptionTable, type Rules, requestOf } from '../options.ts';
+import { type Authorship, authorshipRules } from './journal/journal.ts';
+import { type CallOptions, callRules, OptionTable, type Rules, requestOf } from './options.ts';
 
 /** Client and default author of the operations. */
 export interface Operator {
