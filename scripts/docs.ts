@@ -35,20 +35,18 @@ function install(): void {
   writeFileSync(stamp, lockfile);
 }
 
-const stagedName = (page: string): string => (page === 'README.md' ? 'index.md' : page);
-
 /** Copies a page. Its links to other files lead to copies, which a browser shows as text. */
 function stage(page: string, isSearched: boolean): void {
   const text = readFileSync(page, 'utf8').replaceAll(/(?<=\]\()(?![a-z]+:)[\w./-]+(?=[)#])/g, (target) => {
     const file = posix.join(posix.dirname(page), target);
     if (!existsSync(file)) return target;
-    if (file.endsWith('.md')) return `/${stagedName(file)}`;
+    if (file.endsWith('.md')) return `/${file}`;
     if (statSync(file).isDirectory()) throw new Error(`${page} links to the folder ${target}, which the site cannot show. Link to a file`);
     const copy = file.endsWith('.png') ? file : `${file.replace(/^\./, '')}.txt`;
     cpSync(file, join(staged, 'public', copy));
     return `/${copy}`;
   });
-  write(join(staged, stagedName(page)), isSearched ? text : `---\nsearch: false\n---\n${text}`);
+  write(join(staged, page), isSearched ? text : `---\nsearch: false\n---\n${text}`);
 }
 
 /** Writes a page for each entry point, and returns their entries for the sidebar. */
@@ -143,9 +141,11 @@ for (const page of pages) {
   for (const { file } of linksOf(page)) if (file.endsWith('.md') && existsSync(file)) pages.add(file);
   stage(page, listed.has(page) && page !== indexPage);
 }
+const [, program] = /^(```ts\n.*?^```)/ms.exec(readFileSync('README.md', 'utf8')) ?? [];
+write(`${staged}/index.md`, `---\n${readFileSync(`${tools}/home.yaml`, 'utf8')}---\n\n## A lock, with a server in your process\n\n${program}\n`);
 cpSync(`${tools}/node_modules/mermaid/dist/mermaid.min.js`, `${staged}/public/mermaid.js`);
 sections.splice(-1, 0, { text: 'API reference', items: [...(await writeApi())] });
-write(`${staged}/sidebar.json`, JSON.stringify(sections.map((section, at) => ({ ...section, collapsed: at > 2 }))));
+write(`${staged}/sidebar.json`, JSON.stringify(sections.map((section, at) => ({ ...section, collapsed: at > 1 }))));
 
 run(process.execPath, ['node_modules/vitepress/bin/vitepress.js', 'build', '--outDir', resolve(out)]);
 console.log(`The site is in ${out}. It needs a web server, such as: npm --prefix ${tools} run preview`);

@@ -10,9 +10,9 @@ test('the README has fewer than 950 words', () => {
   expect(wordsOf('README.md')).toBeLessThan(950);
 });
 
-test('no guide has more than 1,500 words', () => {
-  const long = pagesIn('docs/guides').filter((page) => wordsOf(page) > 1_500);
-  expect(long.map((page) => `${page} has ${wordsOf(page)} words: move details to docs/reference`)).toEqual([]);
+test('no guide has more than 3,000 words', () => {
+  const long = pagesIn('docs/guides').filter((page) => wordsOf(page) > 3_000);
+  expect(long.map((page) => `${page} has ${wordsOf(page)} words: move rare details beside their code`)).toEqual([]);
 });
 
 test("every line of code fits the site's column of 100 characters", () => {

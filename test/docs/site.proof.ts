@@ -106,6 +106,20 @@ test('every diagram is drawn, and no page with one is wider than a phone', async
   }
 });
 
+test.for([390, 1_280, 1_440])('the landing page leads to the tutorial, and fits a window of %i px', async (width) => {
+  const tab = await openTab(width);
+  await tab.goto(addressOf('index.md'));
+  expect(await tab.locator('.VPHero a').first().getAttribute('href')).toBe('/docs/guides/tutorial.html');
+  expect(await tab.evaluate('document.documentElement.scrollWidth')).toBe(width);
+});
+
+test.for([1_280, 1_440])("the sidebar is whole in a window of %i px, and opens only a newcomer's pages", async (width) => {
+  const tab = await openTab(width);
+  await tab.goto(addressOf('docs/guides/tutorial.md'));
+  expect((await tab.locator('.VPSidebar').boundingBox())?.width).toBeGreaterThanOrEqual(272);
+  expect(await tab.locator('.VPSidebar .VPLink:visible').count()).toBeLessThanOrEqual(15);
+});
+
 test.for([1_280, 1_520])('the column fits 100 characters of code in a window of %i px', async (width) => {
   const tab = await openTab(width);
   await tab.goto(addressOf('docs/guides/locks.md'));
