@@ -1,4 +1,4 @@
-// `npm run sim`: simulates clusters under faults, one per seed. See docs/internals/proofs.md.
+// `npm run sim`: simulates clusters under faults, one per seed. See test/README.md.
 //
 //   --seeds N           number of seeds, default 20
 //   --from N            first seed, default 1

@@ -1,5 +1,5 @@
 // `npm run sim:releases`: runs one application on this tree and on the last two releases, and fails where this tree is clearly worse.
-// Arguments select cells by a part of their name. See docs/internals/proofs.md.
+// Arguments select cells by a part of their name. See test/README.md.
 //
 //   --seeds N   number of seeds for each cell, default 3
 //   --reuse     takes the figures of the releases from earlier runs; do not use it after a change to this folder
