@@ -10,7 +10,7 @@ export const ownTests: Readonly<Record<string, readonly string[]>> = {
   'test/product/cli/from-git.slow.test.ts': ['from-git'],
   'test/product/cli/stages.slow.test.ts': ['trials'],
   'test/docs/tutorial.proof.ts': ['tutorial'],
-  'test/product/frameworks/guides.proof.ts': ['nestjs'],
+  'test/product/frameworks/guides.proof.ts': ['frameworks'],
   'test/docs/production/manual-setup.proof.ts': ['manual-setup'],
   'test/docs/production/production.proof.ts': ['production', 'serve', 'disaster-recovery'],
   'test/release/deploy/deploy.proof.ts': ['kubernetes'],

@@ -11,6 +11,8 @@ const besideEtcd3: Expectation = { servers: ['etcd 3.5'], areIndependent: true, 
 
 /** Expectations by page, in alphabetical order. A page with programs in several languages has one for each language. */
 export const expectations: Readonly<Record<string, Expectation | readonly Expectation[]>> = {
+  'README.md': [{}, { languages: ['ts worker'], testedBy: 'test/docs/examples/readme.test.ts' }],
+
   'docs/guides/backups.md': {
     servers: both,
     prints: [' 0\nrevision ', ' bytes\n'],
@@ -36,20 +38,18 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/connections.md': {
     servers: ['etcd 3.5'],
     setUp: startSecuredEtcd,
-    prints: [/^ready $/m, /^hello$/m, /^visits 1$/m, /^found hello$/m, /^identified hello$/m, /^takes requests true$/m],
+    prints: [/^ready $/m, /^hello$/m, /^visits 1$/m, /^identified hello$/m, /^takes requests true$/m],
   },
 
   'docs/guides/dashboard.md': { testedBy: 'test/product/dashboard/mounting.test.ts' },
 
-  'docs/guides/embedding.md': {
+  'docs/guides/installing.md': {
     async run(text, dir) {
       // `npm run package` tries the same program.
-      expect(blocksOf('docs/guides/embedding.md')).toEqual([expect.stringContaining("endpoints: 'memory'"), firstProgram]);
+      expect(blocksOf('docs/guides/installing.md')).toEqual([expect.stringContaining("endpoints: 'memory'"), firstProgram]);
       await checkFirstProgram({ dir, node: [process.execPath], text });
     },
   },
-
-  'docs/guides/fastify.md': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['compiler'] },
 
   'docs/guides/fencing.md': { testedBy: 'test/product/frameworks/fencing.proof.ts', skips: ['first example'] },
 
@@ -71,16 +71,23 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     ],
   },
 
-  'docs/guides/http-servers.md': {
+  'docs/guides/frameworks.md#express-hono-and-nodehttp': {
     servers: both,
     prints: ['up\ncloses the database\nclosed\n'],
   },
+
+  'docs/guides/frameworks.md#fastify': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['compiler'] },
+
+  'docs/guides/frameworks.md#nestjs': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['first example', 'compiler'] },
 
   'docs/guides/jobs.md': {
     comments: 'describe',
     servers: both,
     prints: ['adds a column, with the token', 'true\n', 'report for 20', 'Z undefined\n', '7n\n'],
   },
+
+  // This entry makes each section a page of its own.
+  'docs/guides/kit.md#semaphores': {},
 
   'docs/guides/locks.md': {
     areIndependent: true,
@@ -90,11 +97,16 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
       const storage = 'http://127.0.0.1:' + Object(storageServer.address()).port;`,
   },
 
+  'docs/guides/migrating.md#from-etcd3': [
+    // npm etcd3 sometimes keeps the process alive with the timer of a revoked lease. Conclave must not need exit().
+    { ...besideEtcd3, languages: ['js'], after: 'client.close(); process.exit();', skips: ['compiler'] },
+    { ...besideEtcd3, languages: ['ts'], after: 'await client.close();' },
+    { ...besideEtcd3, languages: ['ts bridge'], after: 'await client.close(); process.exit();', skips: ['compiler'] },
+  ],
+
   'docs/guides/other-stacks.md': { testedBy: 'test/release/package/other-stacks.ts', skips: ['first example', 'compiler'] },
 
   'docs/guides/production.md': { testedBy: 'test/docs/production/production.proof.ts', skips: ['first example'] },
-
-  'docs/guides/nestjs.md': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['first example', 'compiler'] },
 
   'docs/guides/observability.md': {
     servers: both,
@@ -109,7 +121,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
 
   'docs/guides/expiring-keys.md': { servers: both },
 
-  'docs/guides/reads-and-transactions.md': { comments: 'are the whole output', after: 'await client.close();' },
+  'docs/guides/reads-and-transactions.md': { comments: 'are the whole output' },
 
   'docs/guides/services.md': {
     after: 'channel.close(); await client.close(); server.close();',
@@ -130,20 +142,15 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
 
   'docs/guides/sessions.md': {
     servers: both,
-    prints: ['back: busy\n', 'elected with the token true', 'lease number 1', 'true\n', '1 2n\ndropped 1\n0\n'],
+    after: 'await successor.close();',
+    prints: ['written true\n', 'elected with the token true', '1 2n\ndropped 1\n'],
   },
 
   'docs/guides/testing.md': {
-    prints: [' fail 0', ' pass 8'],
+    prints: [' fail 0', ' pass 3'],
   },
 
   'docs/guides/tutorial.md': { testedBy: 'test/docs/tutorial.slow.test.ts', skips: ['first example', 'compiler'] },
-
-  'docs/guides/views.md': {
-    after: 'await client.close();',
-    servers: both,
-    prints: ['10.0.0.8:8080@eu-2 1 2', 'already there cart/servers/1', 'started 1', 'cart/bills/1 two apples'],
-  },
 
   'docs/guides/watches.md': {
     after: 'await client.close();',
@@ -151,19 +158,13 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     prints: [
       'put cart/config/color green',
       'delete cart/config/color',
-      'in stock milk bread',
-      'price 50 left out',
-      'shipped cart/orders/7',
-      'caught up true',
+      '\n10.0.0.7\n',
+      '10.0.0.8:8080@eu-2 1 2',
+      'already there cart/servers/1',
+      'started 1',
+      'cart/bills/1 two apples',
     ],
   },
-
-  'docs/reference/from-etcd3.md': [
-    // npm etcd3 sometimes keeps the process alive with the timer of a revoked lease. Conclave must not need exit().
-    { ...besideEtcd3, languages: ['js'], after: 'client.close(); process.exit();', skips: ['compiler'] },
-    { ...besideEtcd3, languages: ['ts'], after: 'await client.close();' },
-    { ...besideEtcd3, languages: ['ts bridge'], after: 'await client.close(); process.exit();', skips: ['compiler'] },
-  ],
 
   'docs/reference/operations.md': {
     servers: both,

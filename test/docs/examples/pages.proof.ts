@@ -91,24 +91,27 @@ test('expectations name only pages that begin a program', () => {
 });
 
 test('pages with `await using` link to the Node versions that support it', () => {
-  const texts = pagesWithExamples.map((page) => ({ page, text: readFileSync(page, 'utf8') }));
+  const others = pagesWithExamples.filter((page) => page !== 'docs/guides/installing.md');
+  const texts = others.map((page) => ({ page, text: readFileSync(page, 'utf8') }));
   const unexplained = texts.filter(({ text }) => text.includes('await using') && !text.includes('installing.md#await-using'));
   expect(unexplained.map(({ page }) => page)).toEqual([]);
   expect(readFileSync('docs/guides/installing.md', 'utf8')).toContain('\n## `await using`\n');
 });
 
-describe('docs/reference/from-etcd3.md', () => {
+const fromEtcd3 = 'docs/guides/migrating.md#from-etcd3';
+
+describe(fromEtcd3, () => {
   test('follows each example for etcd3 with one for Conclave', () => {
-    const languages = readBlocks('docs/reference/from-etcd3.md').map(({ language }) => language);
+    const languages = readBlocks(fromEtcd3).map(({ language }) => language);
     expect(languages.join(' ')).toMatch(/^js ts( js ts)+$/);
   });
 
   test.for([
-    { language: 'js', least: 20 },
-    { language: 'ts', least: 20 },
+    { language: 'js', least: 18 },
+    { language: 'ts', least: 18 },
     { language: 'ts bridge', least: 4 },
   ])('promises at least $least lines in $language', ({ language, least }) => {
-    const program = programsOf('docs/reference/from-etcd3.md', { languages: [language] }).join('\n');
+    const program = programsOf(fromEtcd3, { languages: [language] }).join('\n');
     expect(commentsOf(program).length).toBeGreaterThanOrEqual(least);
   });
 });

@@ -12,13 +12,10 @@ import { openKit, openShop, storeOf } from './small-shop.ts';
 const scripts = new Map([['packages/cli/README.md', blocksOf('packages/cli/README.md', ['sh']).join('\n')]]);
 for (const { topic, code } of remainingBlocks.filter(hasOnlyCommands)) scripts.set(topic, `${scripts.get(topic) ?? ''}${code}`);
 
-/** Pages of the recipes in `@conclave/recipes/kit`. */
-const kit = ['barriers', 'counters', 'queue', 'rate-limits', 'semaphores', 'shards'];
-
 onEveryTarget('the commands of the manual', (target) => {
   test.runIf(hasTerminal).each([...scripts])('runs every line of %s', async (topic, script) => {
     using dir = new ScratchDir('guide');
-    await (kit.includes(topic) ? openKit(target, 'cart/') : openShop(target, 'cart/'));
+    await (topic === 'kit' ? openKit(target, 'cart/') : openShop(target, 'cart/'));
     const session = shellInTerminal(script, { ...storeOf(target), cwd: dir.path });
     let answered = 0;
     let isOver = false;

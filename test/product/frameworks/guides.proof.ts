@@ -24,7 +24,7 @@ function start(cwd: string, ...command: string[]): Program {
 }
 
 test('the guide for NestJS runs as printed', async () => {
-  const guide = 'docs/guides/nestjs.md';
+  const guide = 'docs/guides/frameworks.md#nestjs';
   await using server = await startServer({ listen: '127.0.0.1:0' });
   const [url = '', port] = [server.endpoints[0], await freePort()];
   const named = blocksOf(guide).map((code) => [
@@ -65,7 +65,7 @@ test('the guide for NestJS runs as printed', async () => {
 
 test('the guide for Fastify compiles with its typed settings, and runs as printed', async () => {
   await using server = await startServer({ listen: '127.0.0.1:0' });
-  const program = blocksOf('docs/guides/fastify.md')
+  const program = blocksOf('docs/guides/frameworks.md#fastify')
     .join('\n')
     .replace('127.0.0.1:2379', server.endpoints[0] ?? '');
   const cwd = await compile('fastify', { 'main.ts': `${program}console.log(conclave.settings.value.limit.toFixed(1));\n` });
