@@ -50,7 +50,7 @@ async function play(seed: number): Promise<number[]> {
 }
 
 test('the timeline of an outage gives limits that hold, and are not far too high', async () => {
-  const guide = readFileSync(new URL('../../docs/guides/clusters.md', import.meta.url), 'utf8');
+  const guide = readFileSync(new URL('../../docs/guides/serve.md', import.meta.url), 'utf8');
   const rows = [...guide.matchAll(/\| ([\d.]+) s \| (.*) \|/g)];
   const runs = [await play(1), await play(2), await play(3), await play(4)];
   expect(runs[0]).toHaveLength(rows.length);

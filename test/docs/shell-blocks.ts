@@ -6,25 +6,32 @@ import { type CodeBlock, readBlocks } from '@conclave/testkit';
 /** Tests that run all blocks of a guide and of its reference page, and fail if they leave one out. */
 export const ownTests: Readonly<Record<string, readonly string[]>> = {
   'test/product/cli/access.slow.test.ts': ['access'],
-  'test/product/cli/cluster-guides.proof.ts': ['backups', 'tls', 'upkeep', 'users'],
+  'test/product/cli/cluster-guides.proof.ts': ['backups', 'upkeep'],
   'test/product/cli/from-git.slow.test.ts': ['from-git'],
   'test/product/cli/stages.slow.test.ts': ['trials'],
   'test/docs/tutorial.proof.ts': ['tutorial'],
   'test/product/frameworks/guides.proof.ts': ['frameworks'],
   'test/docs/production/manual-setup.proof.ts': ['manual-setup'],
-  'test/docs/production/production.proof.ts': ['production', 'serve', 'disaster-recovery'],
+  'test/docs/production/production.proof.ts': ['production', 'serve'],
   'test/release/deploy/deploy.proof.ts': ['kubernetes'],
 };
 
-/** Sections of the manual setup that need no systemd. cluster-guides.proof.ts runs each with the guide of this name. */
+/** Sections of the manual setup that need no systemd. cluster-guides.proof.ts runs each in the test of this name. */
 export const sectionsWithoutSystemd: Readonly<Record<string, string>> = {
   'A cluster from flags': 'clusters',
   Downgrade: 'upkeep',
   'Make certificates': 'tls',
   'Restore from a surviving member': 'backups',
+  TLS: 'tls',
 };
 
-/** Sections of the guides to backups and disaster recovery that test/release/deploy/bucket.proof.ts runs. */
+/** Section of the guide to access that cluster-guides.proof.ts runs. */
+export const sectionOfUsers = 'Users and roles';
+
+/** Sections of the guide to backups that production.proof.ts runs. */
+export const sectionsOfRecovery: readonly string[] = ['Restore', 'Begin again'];
+
+/** Sections of the guide to backups that test/release/deploy/bucket.proof.ts runs. */
 export const sectionsWithBucket: readonly string[] = ['Encrypt them', 'Restore from the bucket'];
 
 /** Single blocks by their beginning, with the test that runs them or the reason why none does. */

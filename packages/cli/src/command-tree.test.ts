@@ -67,9 +67,9 @@ const sharedOptions = new Map(allOptions.filter((row) => countIn(allOptions, row
 /** Pages that explain a command. The reference links to them, and leaves the details to `--help`. */
 const explanations: Readonly<Record<string, string>> = {
   ui: '[the dashboard](../guides/dashboard.md)',
-  doctor: 'its [findings](doctor.md) and [exit codes](#exit-codes)',
-  apps: '[applications](operations.md#applications)',
-  forget: '[what the store remembers](operations.md#what-should-be-there)',
+  doctor: 'its [findings](../guides/on-call.md#the-doctor) and [exit codes](#exit-codes)',
+  apps: '[applications](../guides/on-call.md#which-application-is-in-trouble)',
+  forget: '[what the store remembers](../guides/on-call.md#what-should-be-there)',
   leaders: '[listing leaders](../guides/elections.md#listing-leaders)',
   'semaphores set': '[changing the limit](../guides/semaphores.md#changing-the-limit)',
   'config set': '[changing a setting](../guides/configuration.md#changing-a-setting) and [trials](../guides/trials.md)',
@@ -83,7 +83,7 @@ const explanations: Readonly<Record<string, string>> = {
   import: '[export and import](../guides/command.md#export-and-import)',
   secret: 'the [production guide](../guides/production.md#start)',
   serve: 'the [production guide](../guides/production.md)',
-  'serve restore': 'the [steps of a restore](../guides/disaster-recovery.md#restore)',
+  'serve restore': 'the [steps of a restore](../guides/backups.md#restore)',
   defrag: '[defragmentation](../guides/upkeep.md#defragmentation)',
   backup: '[backups](../guides/backups.md)',
   'alarms disarm': '[alarms](../guides/upkeep.md#alarms)',

@@ -13,24 +13,22 @@ const besideEtcd3: Expectation = { servers: ['etcd 3.5'], areIndependent: true, 
 export const expectations: Readonly<Record<string, Expectation | readonly Expectation[]>> = {
   'README.md': [{}, { languages: ['ts worker'], testedBy: 'test/docs/examples/readme.test.ts' }],
 
-  'docs/guides/backups.md': {
+  'docs/guides/command.md': {
     servers: both,
-    prints: [' 0\nrevision ', ' bytes\n'],
+    prints: ['cart/accounts/42 cart\nkilled by ada\nada kill shop new-checkout payments fail\n', 'enabled\n'],
   },
 
   'docs/guides/configuration.md': {
-    comments: 'describe',
     warns: ['CONCLAVE_INVALID_SETTING'],
-    after: 'poller.unsubscribe(); await settings.close(); await client.close();',
+    after: 'poller.unsubscribe();',
     servers: both,
     prints: [
-      'timeout 1000\ntimeout 500\nservice ada\n',
+      '1000\nservice ada\n',
       'nothing was written: http.timeoutMs (conclave/config/1/service/prod/cart/http.timeoutMs): Too big',
+      'timeout 500\n',
       'service http.timeoutMs Invalid input: expected number, received string\n',
-      'http.timeoutMs 500 soon undefined\nhttp.timeoutMs undefined 500 ada\n',
+      /^500$/m,
       'polling\n',
-      'back to 500\n',
-      '1 of 1 processes\nservice ada slow backend\n',
       'in tests 50\nin tests 60\n',
     ],
   },
@@ -51,20 +49,24 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     },
   },
 
-  'docs/guides/fencing.md': { testedBy: 'test/product/frameworks/fencing.proof.ts', skips: ['first example'] },
+  'docs/guides/elections.md': {
+    after: `while (!(await client.get('cart/exported')) || !(await leader(client, 'cart/scheduler'))) await sleep(50);
+      await sleep(500);
+      process.kill(process.pid, 'SIGTERM');`,
+    prints: ['leading\n', 'nobody\n'],
+  },
 
   'docs/guides/flags.md': {
-    after: 'refresher.unsubscribe(); await shop.close(); web.close(); server.forceShutdown(); await client.close();',
+    after: 'await shop.close(); web.close(); server.forceShutdown();',
     servers: both,
     prints: [
       'for eve true\nfor others false\n',
       'in the request true\nin the next one DISABLED\ncheckout true\n',
+      'page size 20\n',
+      'max items 30\n',
       'preview joe@shop.example on off\n',
-      'refreshing prices\n',
       'back to 10\n',
-      'the default variant "bleu" is not among the variants\n',
-      'color enabled #c00\n',
-      'add evaluator staff\n',
+      'color #c00\n',
       'by OpenFeature true\n',
       /^serves flags on port \d+$/m,
       'in tests 20 true\n',
@@ -81,21 +83,23 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/frameworks.md#nestjs': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['first example', 'compiler'] },
 
   'docs/guides/jobs.md': {
-    comments: 'describe',
+    after: "await sleep(2_500); process.kill(process.pid, 'SIGTERM');",
     servers: both,
-    prints: ['adds a column, with the token', 'true\n', 'report for 20', 'Z undefined\n', '7n\n'],
+    prints: ['adds a column, with the token', 'true\n', 'report for 20', /^0$/m, '7n\n'],
   },
 
   // This entry makes each section a page of its own.
   'docs/guides/kit.md#semaphores': {},
 
-  'docs/guides/locks.md': {
-    areIndependent: true,
-    before: `import { tryLock } from '@conclave/recipes';
-      const storageServer = (await import('node:http')).createServer((_, response) => response.setHeader('connection', 'close').end());
-      await new Promise((listening) => storageServer.unref().listen(0, '127.0.0.1', () => listening(undefined)));
-      const storage = 'http://127.0.0.1:' + Object(storageServer.address()).port;`,
-  },
+  'docs/guides/locks.md': [
+    {
+      areIndependent: true,
+      before: `const storageServer = (await import('node:http')).createServer((_, response) => response.setHeader('connection', 'close').end());
+        await new Promise((listening) => storageServer.unref().listen(0, '127.0.0.1', () => listening(undefined)));
+        const storage = 'http://127.0.0.1:' + Object(storageServer.address()).port;`,
+    },
+    { languages: ['js postgres'], testedBy: 'test/product/frameworks/fencing.proof.ts' },
+  ],
 
   'docs/guides/migrating.md#from-etcd3': [
     // npm etcd3 sometimes keeps the process alive with the timer of a revoked lease. Conclave must not need exit().
@@ -124,20 +128,8 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/reads-and-transactions.md': { comments: 'are the whole output' },
 
   'docs/guides/services.md': {
-    after: 'channel.close(); await client.close(); server.close();',
+    after: "process.kill(process.pid, 'SIGTERM');",
     servers: both,
-    prints: [
-      'you asked for /items',
-      '200\nyou asked for /again\n',
-      '1.5.0\n',
-      'targets written\n',
-      'true up 1',
-      'cart 0 is draining (set by the operator ada: slow disk)\n',
-      'one\n',
-      'draining\n',
-      '{"Op":0,"Addr":"10.0.0.7:9000","Metadata":{"zone":"eu-1"}}\n',
-      /(10\.0\.0\.7:8000 10\.0\.0\.7:8000\n(targets written\n)?){2}/,
-    ],
   },
 
   'docs/guides/sessions.md': {
@@ -166,12 +158,4 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     ],
   },
 
-  'docs/reference/operations.md': {
-    servers: both,
-    prints: ['cart/accounts/42 cart\nkilled by ada\nada kill shop new-checkout payments fail\n', 'enabled\n'],
-  },
-
-  'docs/reference/upkeep.md': {
-    prints: ['default true ', ' []\n[]\n'],
-  },
 };

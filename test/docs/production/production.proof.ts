@@ -1,4 +1,4 @@
-// Runs the commands of docs/guides/production.md, serve.md and disaster-recovery.md as printed.
+// Runs the commands of docs/guides/production.md, serve.md and backups.md as printed.
 // A machine is a folder and a loopback address. Shell
 // functions stand in for the commands that need root, a network or a running systemd. test/release/deploy covers Compose and Kubernetes.
 import { execFile, spawnSync } from 'node:child_process';
@@ -7,10 +7,10 @@ import { dirname } from 'node:path';
 import { promisify } from 'node:util';
 import { BlockChecklist, blocksOf, freePort, freePorts, launchServer, proofSize, readBlocks, ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest';
-import { sectionsWithBucket } from '../shell-blocks.ts';
+import { sectionsOfRecovery } from '../shell-blocks.ts';
 
 const guide = new BlockChecklist(readBlocks('docs/guides/production.md', ['sh']));
-const recovery = readBlocks('docs/guides/disaster-recovery.md', ['sh']).filter(({ section }) => !sectionsWithBucket.includes(section));
+const recovery = readBlocks('docs/guides/backups.md', ['sh']).filter(({ section }) => sectionsOfRecovery.includes(section));
 const tasks = new BlockChecklist([...readBlocks('docs/guides/serve.md', ['sh']), ...recovery]);
 const unit = readFileSync('deploy/conclave-serve.service', 'utf8');
 const home = new ScratchDir('production');

@@ -7,10 +7,11 @@ import { parseEnv, promisify } from 'node:util';
 import { lock, register } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { blocksOf, etcdBinary, ScratchDir, systemHas } from '@conclave/testkit';
+import { readBlocks, etcdBinary, ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CertificateFiles } from '../../network/tls/certificate-files.ts';
+import { sectionOfUsers } from '../../docs/shell-blocks.ts';
 import { inProcess } from './conclave.ts';
 
 const failed = (code: number, text: string) => ({ code, stderr: expect.stringContaining(text) });
@@ -39,7 +40,8 @@ onEveryTarget('conclave access', (target) => {
 
     test('runs every line of the guide without a warning', async () => {
       using dir = new ScratchDir('access');
-      const lines = blocksOf('docs/guides/access.md', ['sh']).join('').trim().split('\n');
+      const blocks = readBlocks('docs/guides/access.md', ['sh']).filter(({ section }) => section !== sectionOfUsers);
+      const lines = blocks.flatMap(({ code }) => code.trim().split('\n'));
       expect(lines.length).toBeGreaterThan(5);
       for (const line of lines) {
         const words = line.replace('conclave ', '').replace('--files ', `--files ${dir.path}/`);

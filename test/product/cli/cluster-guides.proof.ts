@@ -1,10 +1,10 @@
-// Runs the commands of the guides for TLS, users, clusters, backups and upkeep as printed. A machine is a loopback address.
+// Runs the manual's commands for TLS, users, clusters, backups and upkeep as printed. A machine is a loopback address.
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect } from '@conclave/sdk';
 import { BlockChecklist, etcdBinary, eventually, freePort, launchEtcd, launchServer, ScratchDir, serverScript } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
-import { sectionsWithBucket, sectionsWithoutSystemd, shellBlocks } from '../../docs/shell-blocks.ts';
+import { type ShellBlock, sectionOfUsers, sectionsOfRecovery, sectionsWithBucket, sectionsWithoutSystemd, shellBlocks } from '../../docs/shell-blocks.ts';
 import { shell } from './conclave.ts';
 import { isAlive } from './processes.ts';
 
@@ -20,12 +20,18 @@ conclave-server() {
   esac
 }`;
 
-/** Returns the blocks of a guide and its reference page, and a way to run them. The test fails if it leaves a block out. */
+/** Returns the name under which a test here asks for a block, or undefined if another file runs it. */
+function subjectOf({ topic, section }: ShellBlock): string | undefined {
+  if (topic === 'manual-setup') return sectionsWithoutSystemd[section];
+  if (topic === 'access') return section === sectionOfUsers ? 'users' : undefined;
+  return [...sectionsOfRecovery, ...sectionsWithBucket].includes(section) ? undefined : topic;
+}
+
+/** Returns the blocks about a subject, and a way to run them. The test fails if it leaves a block out. */
 async function guide(name: string, env: Record<string, string> = {}) {
   const dir = new ScratchDir(name);
   const ports: Record<string, number> = { 2379: await freePort(), 2380: await freePort() };
-  const all = shellBlocks.filter(({ topic, section }) => topic === name || sectionsWithoutSystemd[section] === name);
-  const blocks = new BlockChecklist(all.filter(({ section }) => !sectionsWithBucket.includes(section)));
+  const blocks = new BlockChecklist(shellBlocks.filter((block) => subjectOf(block) === name));
   const read = (file: string): string => (existsSync(join(dir.path, file)) ? readFileSync(join(dir.path, file), 'utf8') : '');
   const localized = (text: string): string =>
     text
@@ -64,7 +70,7 @@ async function guide(name: string, env: Record<string, string> = {}) {
 const ownPorts =
   '--listen-client-urls http://10.0.0.1:2379 --advertise-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380';
 
-test('the TLS guide makes certificates that a member and a client accept', async () => {
+test('the manual setup makes certificates that a member and a client accept', async () => {
   const { block, run, read, untilServing } = await guide('tls');
   await run(`${block('certs authority')}${block('conclave-server')}`);
   await untilServing(1);
@@ -74,7 +80,7 @@ test('the TLS guide makes certificates that a member and a client accept', async
   expect(read('log')).not.toMatch(/ignoring|have no TLS|CONCLAVE_CERT|rejected connection/);
 });
 
-test('the users guide turns authentication on, and changes users and roles', async () => {
+test('the access guide turns authentication on, and changes users and roles', async () => {
   const { block, run, localized, untilServing } = await guide('users');
   await run(`${block('--auth-token').trim()} ${ownPorts} --bcrypt-cost 4`);
   await untilServing(1);

@@ -46,7 +46,7 @@ test('two people see and change only what each may, and removing one ends that s
   }
   await root.auth.enable();
   const adasPassword = new URL(await conclave('access add ada --operator')).password;
-  // The narrower role of docs/reference/dashboard.md.
+  // The narrower role of docs/guides/dashboard.md.
   await conclave('roles add blog');
   for (const part of ['flags/1', 'flag-changes/1', 'journal/1/flags'])
     await conclave(`roles grant blog readwrite conclave/${part}/blog/ --prefix`);
