@@ -1,5 +1,6 @@
 import type { Listing, SettingsNames } from '@conclave/recipes/operations';
 import type { ConclaveError, EndpointStatus } from '@conclave/sdk';
+import { withoutPasswords } from '@conclave/wire/internal/text';
 
 /** Exit codes, which scripts rely on. The reference is generated from this table. */
 export const exitCodes = {
@@ -127,9 +128,9 @@ function editsBetween(one: string, other: string): number {
   return last[other.length] as number;
 }
 
-/** Masks the passwords that a message may quote from the command line. */
-export function withoutPasswords(message: string): string {
-  return message.replace(/(:\/\/[^\s:/@]*:)\S*@/g, '$1***@').replace(/^(unknown option '[^=']*)=.*'/s, "$1'");
+/** Masks the secrets that a message may quote from the command line: passwords in URLs, and the value of an unknown option. */
+export function withoutSecrets(message: string): string {
+  return withoutPasswords(message).replace(/^(unknown option '[^=']*)=.*'/s, "$1'");
 }
 
 const fileProblems: Readonly<Record<string, string>> = {

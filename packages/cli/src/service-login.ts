@@ -6,7 +6,7 @@ import type { Context } from './context.ts';
 import { Failure, fileProblemOf } from './failure.ts';
 import { writeWhole } from './files.ts';
 import { shellWord } from './output/text.ts';
-import { isLoopback, type Route, routeOf } from './service-route.ts';
+import { hasLoopbackHost, type Route, routeOf } from './service-route.ts';
 
 interface Credentials {
   readonly username: string;
@@ -98,7 +98,8 @@ export class ServiceLogin {
       terminal.warn(
         `the URL names one of ${members.length} members: add the others with commas, unless ${addresses[0]} is a load balancer`,
       );
-    if (!isSecure && !addresses.every(isLoopback)) terminal.warn('the URL does not use TLS, so the password can be read on the network');
+    if (!isSecure && !addresses.every(hasLoopbackHost))
+      terminal.warn('the URL does not use TLS, so the password can be read on the network');
   }
 }
 

@@ -1,5 +1,6 @@
 import type { X509Certificate } from 'node:crypto';
 import type { Member, TlsOptions } from '@conclave/sdk';
+import { isLoopback } from '@conclave/wire/internal/text';
 import { connectionOf } from './connection.ts';
 import type { Context } from './context.ts';
 import { Failure } from './failure.ts';
@@ -34,14 +35,14 @@ export async function routeOf(cli: Context): Promise<Route> {
   const { tls, namespace } = options;
   if (namespace?.endsWith('/') === false) throw new Failure('usage', 'a URL cannot name a namespace that does not end with a slash');
   const isSecure = tls !== undefined || /^https:|[?&]tls=true/i.test(where);
-  const isLocal = used.every(isLoopback) || (secretFile !== undefined && used.length === 1);
+  const isLocal = used.every(hasLoopbackHost) || (secretFile !== undefined && used.length === 1);
   const advertised = isLocal ? advertisedBy(await client.cluster.members(cli.request), used, isSecure) : undefined;
   const trust = await trustOf(cli, tls ?? {}, options.deadlineMs ?? 5_000);
   return { addresses: advertised ?? used, namespace, isSecure, servername: tls?.servername, ...trust };
 }
 
-export function isLoopback(address: string): boolean {
-  return /^(localhost|127\.[\d.]+|\[::1\]):/.test(address);
+export function hasLoopbackHost(address: string): boolean {
+  return isLoopback(address.replace(/:\d+$/, ''));
 }
 
 /** Returns an address of each voting member. Undefined if those would serve worse than the addresses that the command has used. */
@@ -53,10 +54,10 @@ export function advertisedBy(
   const usable = new RegExp(`^${isSecure ? 'https' : 'http'}://(?!0\\.0\\.0\\.0:|\\[::\\]:)([^/]+:\\d+)/?$`);
   const addresses = members.flatMap(({ clientUrls, isLearner }) => {
     const own = isLearner ? [] : clientUrls.flatMap((url) => usable.exec(url)?.[1] ?? []);
-    return own.find((address) => !isLoopback(address)) ?? own[0] ?? [];
+    return own.find((address) => !hasLoopbackHost(address)) ?? own[0] ?? [];
   });
   // A member in a container may advertise localhost:2379, which means something else outside.
-  const isMeant = addresses.some((address) => used.includes(address) || !isLoopback(address));
+  const isMeant = addresses.some((address) => used.includes(address) || !hasLoopbackHost(address));
   const isMultiple = addresses.length > 1 && addresses.some((address) => used.some((one) => portOf(one) === portOf(address)));
   return isMeant || isMultiple ? [...new Set(addresses)].sort() : undefined;
 }

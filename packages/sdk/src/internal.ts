@@ -13,7 +13,8 @@ export {
   sleep,
   within,
 } from '@conclave/wire';
-export { decodeText, textEncodingOf } from '@conclave/wire/internal/text';
+export { decodeText, isLoopback, textEncodingOf, withoutPasswords } from '@conclave/wire/internal/text';
+export { withOutcome } from './errors/conclave-error.ts';
 export { withCaller } from './errors/with-caller.ts';
 export { PolicyView } from './policy/policy-view.ts';
 export { LiveValue } from './rx/live-value.ts';

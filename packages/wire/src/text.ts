@@ -1,4 +1,4 @@
-/** Text as editors save it, and as shells read it. */
+/** Text as editors save it and as shells read it, and addresses in text. The command loads this file even for its help. */
 
 /** Detects the encoding by the byte-order mark, or by a first character that is ASCII. */
 export function textEncodingOf([first, second]: Uint8Array): string {
@@ -23,4 +23,21 @@ export function decodeText(bytes: Uint8Array): string {
 /** Quotes a word for a command that the user may copy. */
 export function shellWord(word: string): string {
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
+}
+
+/** Returns whether a host means the machine itself. It has no port, and an IPv6 address may have brackets. */
+export function isLoopback(host: string): boolean {
+  return /^(?:localhost|::1|(?:::ffff:)?127(?:\.\d{1,3}){3})$/i.test(host.replace(/^\[(.*)\]$/, '$1'));
+}
+
+/** Hides the passwords of the URLs in a message. A password may contain an `@`, so it reaches to the last one of its word. */
+export function withoutPasswords(message: string): string {
+  // One pattern for the whole URL would take quadratic time on a long word.
+  return message.replaceAll(/\S+/g, (word) => {
+    const user = /:\/\/[^:/@]*:/.exec(word);
+    if (user === null) return word;
+    const start = user.index + user[0].length;
+    const end = word.lastIndexOf('@');
+    return end < start ? word : `${word.slice(0, start)}***${word.slice(end)}`;
+  });
 }

@@ -5,6 +5,7 @@ import { type AddressInfo, isIP } from 'node:net';
 import { hostname, networkInterfaces } from 'node:os';
 import { type Dashboard, type DashboardOptions, dashboard, dashboardWithLogin, type StoreLabelOptions } from '@conclave/dashboard';
 import { type Client, isConclaveError } from '@conclave/sdk';
+import { isLoopback } from '@conclave/wire/internal/text';
 import { connectionOf } from '../connection.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
@@ -74,7 +75,6 @@ export async function servePage(client: Client, options: PageOptions, cli: Conte
 /** Refuses logins from other machines, unless a proxy encrypts their passwords. */
 function assertProxy({ host = '127.0.0.1', allowHost = [], login = false, tlsProxy = false }: PageOptions): void {
   if (tlsProxy && !login) throw new Failure('usage', '--tls-proxy belongs to --login: pass both, or neither');
-  const isLoopback = (one: string): boolean => one === 'localhost' || (isIP(one) !== 0 && exposureOf(one) === undefined);
   const exposed = [host, ...allowHost].find((one) => !isLoopback(one));
   if (login && !tlsProxy && exposed !== undefined)
     throw new Failure(
@@ -113,6 +113,6 @@ export function namesOf(host: string): { readonly shown: string; readonly hosts:
 
 /** Returns a warning if other machines can reach an address. */
 export function exposureOf(address: string): string | undefined {
-  if (/^(::ffff:)?127\.|^::1$/.test(address)) return undefined;
+  if (isLoopback(address)) return undefined;
   return `the dashboard listens at ${address} without TLS, so the network can read its token and its data. Put a proxy with TLS in front of it, or leave out --host and use "ssh -L"`;
 }

@@ -14,10 +14,10 @@ import {
   txn,
   type View,
 } from '@conclave/sdk';
-import { onAbort, withCaller } from '@conclave/sdk/internal';
+import { onAbort, withCaller, withOutcome } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { beforeClose, quietAtClose } from '../core/closing.ts';
-import { invalidArgument, recipeError, withOutcome } from '../core/errors.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
 import { processIn, processOf } from '../core/identity.ts';
 import { aBoolean, callRules, callTimeoutMs, OptionTable, requestOf, required, shared, wholeNumber } from '../core/options.ts';
 import { ResilientView } from '../core/resilient-view.ts';

@@ -1,4 +1,5 @@
 import { ConclaveError, isConclaveError, type Outcome } from '@conclave/sdk';
+import { withOutcome } from '@conclave/sdk/internal';
 
 /** Error codes that this package adds to those of the SDK. Later releases may add codes. */
 export type RecipeErrorCode =
@@ -35,12 +36,6 @@ export function recipeError(
   return new ConclaveError(cause === undefined ? { code, message, outcome } : { code, message, outcome, cause });
 }
 
-/** Returns the error of a request with the outcome of the whole call that it was part of. */
-export function withOutcome(cause: unknown, outcome: Outcome): unknown {
-  if (!isConclaveError(cause) || cause.outcome === outcome) return cause;
-  return new ConclaveError({ code: cause.code, message: cause.message, outcome, details: cause.details, grpcCode: cause.grpcCode, cause });
-}
-
 /** Returns the error of a call whose body has begun. The body may have had effects, so the call is never `not-applied`. */
 export function afterBodyBegan(error: unknown): unknown {
   return isConclaveError(error) && error.outcome === 'not-applied' ? withOutcome(error, 'unknown') : error;
@@ -60,9 +55,4 @@ export function unknownNameError(
   details: { readonly suggestion?: unknown; readonly [field: string]: unknown } = {},
 ): ConclaveError {
   return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied', details: { isUnknownName: true, ...details } });
-}
-
-/** Hides the passwords of URLs, which errors of database clients often quote. Every operator can read an error that is stored. */
-export function withoutPasswords(message: string): string {
-  return message.replaceAll(/(:\/\/[^\s:/@]{0,200}:)[^\s@]{1,500}@/g, '$1***@');
 }

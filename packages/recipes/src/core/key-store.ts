@@ -15,7 +15,7 @@ import {
   type Target,
   txn,
 } from '@conclave/sdk';
-import { withOutcome } from './errors.ts';
+import { withOutcome } from '@conclave/sdk/internal';
 
 export type StoredKey = Pick<KeyValue, 'key' | 'value' | 'modRevision'>;
 export type Targets = readonly Target[];

@@ -1,6 +1,6 @@
 import { ConclaveError, key, type Namespace, put, type RequestOptions } from '@conclave/sdk';
-import { randomId, waitUntil } from '@conclave/sdk/internal';
-import { recipeError, withOutcome } from '../core/errors.ts';
+import { randomId, waitUntil, withOutcome } from '@conclave/sdk/internal';
+import { recipeError } from '../core/errors.ts';
 import { afterConflict } from '../core/time.ts';
 import { counterKey, valueIn, valueMax } from './layout.ts';
 

@@ -1,7 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Namespace } from '@conclave/sdk';
-import { describeError } from '@conclave/sdk/internal';
-import { withoutPasswords } from '../core/errors.ts';
+import { describeError, withoutPasswords } from '@conclave/sdk/internal';
 import { processOf } from '../core/identity.ts';
 import type { Lifetime } from '../core/lifetime.ts';
 import { type DetachedSpans, detachedSpans } from '../core/spans.ts';

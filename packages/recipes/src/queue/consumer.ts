@@ -9,9 +9,9 @@ import {
   type Namespace,
   type RequestOptions,
 } from '@conclave/sdk';
-import { describeError, type LiveValue, Overdue, waitUntil, warnIfObservable } from '@conclave/sdk/internal';
+import { describeError, type LiveValue, Overdue, waitUntil, warnIfObservable, withoutPasswords } from '@conclave/sdk/internal';
 import { Attempt } from '../core/attempt.ts';
-import { recipeError, withoutPasswords } from '../core/errors.ts';
+import { recipeError } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { backoffMs, type RetryRule } from '../core/retry-rule.ts';
 import { type DetachedSpans, detachedSpans, inSpan } from '../core/spans.ts';

@@ -13,10 +13,7 @@ export function hasIpHost({ hostname }: URL): boolean {
 /** Returns why no other machine can call an address, or undefined. */
 export function unreachableBecause(address: string): string | undefined {
   if (address.startsWith('unix:')) return undefined;
-  const authority = withoutLogin(address.trim())
-    .replace(/^[a-z][a-z\d+.-]*:\/\//i, '')
-    .replace(/[/?#].*$/s, '');
-  const [, host = authority, port] = /^(.*[^:]|.*::|):([^:\]]*)$/s.exec(authority) ?? [];
+  const { host, port } = hostAndPortOf(address);
   const isMissing = (part: string | undefined): boolean => /^(?:undefined|null|NaN|\[object \w+\]|\$.*)$/.test(part ?? '');
   if (isMissing(host) || isMissing(port) || port === '') return 'a part of it comes from a variable that is not set';
   if (/^\[?(?:[0:.]*|::ffff:0\.0\.0\.0|\*)\]?$/i.test(host)) return 'it is an address to listen on, and names no machine';
@@ -24,7 +21,11 @@ export function unreachableBecause(address: string): string | undefined {
   return port === '0' ? 'the port 0 only asks the system for a free port' : undefined;
 }
 
-/** Returns whether an address means another machine on each machine. */
-export function isLoopback(address: string): boolean {
-  return /^(?:[a-z][a-z\d+.-]*:\/\/)?(?:localhost|127(?:\.\d+){3}|\[?::1\]?)(?:[:/]|$)/i.test(withoutLogin(address.trim()));
+/** Splits a URL or `host:port`, also one that is invalid. */
+export function hostAndPortOf(address: string): { readonly host: string; readonly port: string | undefined } {
+  const authority = withoutLogin(address.trim())
+    .replace(/^[a-z][a-z\d+.-]*:\/\//i, '')
+    .replace(/[/?#].*$/s, '');
+  const [, host = authority, port] = /^(.*[^:]|.*::|):([^:\]]*)$/s.exec(authority) ?? [];
+  return { host, port };
 }

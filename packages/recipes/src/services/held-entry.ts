@@ -10,8 +10,8 @@ import {
   type RequestOptions,
   type Session,
 } from '@conclave/sdk';
-import { Backoff, Overdue, pause } from '@conclave/sdk/internal';
-import { isLoopback } from './address.ts';
+import { Backoff, isLoopback, Overdue, pause } from '@conclave/sdk/internal';
+import { hostAndPortOf } from './address.ts';
 
 /** Pauses between attempts to take over the entry of an earlier run. */
 const takeOverMsMin = 50;
@@ -146,7 +146,7 @@ export class HeldEntry {
       // Workers behind one port share their entry.
       if (this.#addressIn(status.kv.value) !== this.#addressIn(held.value))
         this.#init.warn({ code }, 'gets no calls, because a process with another address has the same id: give each instance its own id');
-      else if (isLoopback(this.#addressIn(held.value) ?? '') && !cluster.isWorker)
+      else if (isLoopback(hostAndPortOf(this.#addressIn(held.value) ?? '').host) && !cluster.isWorker)
         this.#init.warn(
           { code },
           'shares its id and its loopback address with another process, so callers see one instance: register the host name or IP ' +

@@ -3,6 +3,7 @@
 import { isIP } from 'node:net';
 import { networkInterfaces } from 'node:os';
 import { hostNames, type Logger, type Runtime, systemRuntime } from '@conclave/wire';
+import { isLoopback } from '@conclave/wire/internal/text';
 import { messageWithCauses } from '../message-with-causes.ts';
 
 const defaultPort = 2379;
@@ -123,10 +124,6 @@ export function addressAt(peerUrl: string): string {
   const [, host = peerUrl, digits] = /^https?:\/\/(.+):(\d+)$/.exec(peerUrl.toLowerCase()) ?? [];
   const port = digits === undefined ? defaultPort : Number(digits) - portOffsets.peer;
   return port === defaultPort ? host : `${host}:${port}`;
-}
-
-export function isLoopback(host: string): boolean {
-  return host === 'localhost' || host === '::1' || (isIP(host) === 4 && host.startsWith('127.'));
 }
 
 /** DNS timeout for the other peers, once this machine has found itself. */

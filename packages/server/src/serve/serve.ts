@@ -2,7 +2,7 @@
 import { createServer } from 'node:net';
 import { hostname } from 'node:os';
 import { type Runtime, systemRuntime } from '@conclave/wire';
-import { decodeText, shellWord } from '@conclave/wire/internal/text';
+import { decodeText, isLoopback, shellWord } from '@conclave/wire/internal/text';
 import { parseListenUrl } from '../api/listener-url.ts';
 import { bind, hasCode } from '../bind.ts';
 import { knownFlags, parseConfig } from '../cli/config.ts';
@@ -14,7 +14,7 @@ import { addressSettings, type MemberSettings, memberSettings, settingsOf } from
 import { checkLmdb } from '../storage/backend/lmdb-check.ts';
 import { MemberTls } from '../tls/member-tls.ts';
 import { reloaded } from '../tls/reloaded.ts';
-import { findOwnAddress, hostOf, isLoopback, type PortName, parseAddress, parsePeers, portOf, urlOf } from './address.ts';
+import { findOwnAddress, hostOf, type PortName, parseAddress, parsePeers, portOf, urlOf } from './address.ts';
 import { BackupProcess } from './backup-process/backup-process.ts';
 import { UnreachableFolderError } from './backup-process/mounts.ts';
 import { parseRecipients } from './backups/backup-encryption.ts';

@@ -1,6 +1,5 @@
 import { ConclaveError, isConclaveError, type RequestOptions } from '@conclave/sdk';
-import { withCaller } from '@conclave/sdk/internal';
-import { withOutcome } from '../errors.ts';
+import { withCaller, withOutcome } from '@conclave/sdk/internal';
 import type { KeyStore, Snapshot, Targets, Writes } from '../key-store.ts';
 import { entriesFrom, journalRoot, journalWrites, type Recording, surplusOf } from './journal.ts';
 

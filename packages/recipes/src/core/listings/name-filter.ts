@@ -1,9 +1,9 @@
 import type { Feed, Namespace } from '@conclave/sdk';
 import { namePart, toName } from '../arguments.ts';
 import { invalidArgument } from '../errors.ts';
+import { OperationTable } from '../operator.ts';
 import { anything, type CallOptions, OptionTable, type Rule, type Rules, rule } from '../options.ts';
 import { type Listing, type ListQuery, readListing, watchListing } from './listing.ts';
-import { OperationTable } from '../operator.ts';
 
 /**
  * Selects the entries of a list by their names.
