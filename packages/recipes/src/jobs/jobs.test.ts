@@ -269,3 +269,12 @@ test('once() and schedule() reject invalid arguments', async () => {
   await expect(planned('0 3 * * *', () => undefined, { timezone: 'Nowhere' })).rejects.toThrow('Nowhere');
   await expect(planned('0 3 * * *', { missed: 'last' })).rejects.toThrow('needs a function');
 });
+
+test.each(['5 minutes', '30s', 'every hour', '@every 1h30m', '60000'])(
+  'the pattern %j is refused with a hint at intervalMs',
+  async (text) => {
+    await using c = await cluster();
+    const client = await c.client();
+    await expect(c.run(schedule(client, 'x', text, () => undefined))).rejects.toThrow('{ intervalMs: ');
+  },
+);

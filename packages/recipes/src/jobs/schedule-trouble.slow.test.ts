@@ -269,7 +269,10 @@ test.each([
 });
 
 describe('a key without a lease in a queue', () => {
-  const blocked = { code: 'CONCLAVE_QUEUE_BLOCKED', message: expect.stringContaining('the key stock/42 has no lease') };
+  const blocked = {
+    code: 'CONCLAVE_QUEUE_BLOCKED',
+    message: expect.stringMatching(/the key stock\/42 has no lease.*If it is your data, move it/),
+  };
 
   test('is warned of at once, and named by lock-timeout, also behind a holder', async () => {
     const client = await c.client();

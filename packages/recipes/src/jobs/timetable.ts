@@ -6,6 +6,8 @@ import { holdingTime } from '../core/time.ts';
 import type { Pattern } from './pattern.ts';
 
 const answersMax = 16;
+/** Matches an interval as other schedulers take it, such as `5 minutes`, `every hour`, `@every 1h30m` or `60000`. */
+const durationText = /^\s*(?:@?every\b|[\d.]+\s*(?:[a-z][a-z\d ]*)?$)/i;
 
 /** Times of a cron pattern, a date or an interval, in milliseconds since 1970. */
 export class Timetable {
@@ -39,6 +41,10 @@ export class Timetable {
       timetable = new Timetable(library, given);
       first = timetable.after(0);
     } catch (cause) {
+      if (durationText.test(pattern))
+        throw invalidArgument(
+          `"${pattern}" is not a cron pattern: for an interval, pass milliseconds in its place, such as { intervalMs: 5 * 60_000 }`,
+        );
       throw invalidArgument(`"${pattern}" is not a valid schedule in the time zone ${timezone}: ${describeError(cause)}`);
     }
     if (first === undefined) throw invalidArgument(`the schedule "${pattern}" never runs`);

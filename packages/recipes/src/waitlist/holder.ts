@@ -126,7 +126,7 @@ function isStray({ lease }: KeyValue): boolean {
 }
 
 function explainStray(name: string, { key }: KeyValue): string {
-  return `the key ${key} has no lease and never leaves the queue. Delete it, and keep other keys out of ${name}/`;
+  return `the key ${key} has no lease and never leaves the queue. If it is your data, move it out of ${name}/ or choose another name. Delete it only if nothing needs it`;
 }
 
 /** Logs which holder `waiter` is waiting for. `waiter` is the next in the queue. */

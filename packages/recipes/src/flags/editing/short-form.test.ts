@@ -67,6 +67,10 @@ test.each([
   ['{ rollout: { percent: 101 } }', 'from 0 to 100'],
   ['{ rollout: {}, percent: 10 }', 'the flag dark has "percent" beside "rollout"'],
   ['{ rollout: {}, description: 5 }', 'the description of the flag dark must be a text'],
+  ['{ percent: 50 }', 'write { rollout: { percent: 50 } } in a file, or rollout({ percent: 50 }) in code'],
+  ['{ enabled: true, percent: 50 }', 'write { rollout: { percent: 50 } }'],
+  ['{ enabled: true }', 'write just true in place of the object'],
+  ['{ enabled: false, variants: { a: 1 }, defaultVariant: a }', 'write "state": "DISABLED"'],
   ['.inf', 'dark'],
   ['null', 'dark'],
 ])('the flag %s is refused, and nothing is written', async (entry, message) => {

@@ -210,11 +210,12 @@ export class FlagCompiler {
   }
 
   /** Validates a flag with flagd's schema, except for its values and metadata, which `structureFault` checks. */
-  #flagSchemaFault({ state, variants, targeting }: FlagDefinition): string | undefined {
+  #flagSchemaFault(definition: FlagDefinition): string | undefined {
+    const { state, variants, targeting } = definition;
     if (operationsIn(targeting).some(([operator]) => operator === 'fractionalEvaluation'))
       return 'flagd has replaced fractionalEvaluation by fractional: write {"fractional": [{"var": "email"}, ["on", 10], ["off", 90]]}';
     const flag = { state, variants: variants && { any: true }, targeting: forSchema(targeting ?? undefined) };
-    return this.#schemaFault({ flags: { flag } });
+    return guessedFieldFault(definition) ?? this.#schemaFault({ flags: { flag } });
   }
 
   #killed(name: string): FeatureFlag {
@@ -230,6 +231,20 @@ export class FlagCompiler {
       return schemaSentence((error as Error).message);
     }
   }
+}
+
+/** Says what to write in place of the fields that other flag services have. flagd's schema would only miss `state`. */
+function guessedFieldFault(definition: FlagDefinition): string | undefined {
+  if (definition.state !== undefined && definition.variants !== undefined) return undefined;
+  const { percent, enabled } = definition as { readonly percent?: unknown; readonly enabled?: unknown };
+  if (percent !== undefined) {
+    const options = `{ percent: ${typeof percent === 'number' ? percent : 10} }`;
+    return `"percent" is an option of a rollout: write { rollout: ${options} } in a file, or rollout(${options}) in code`;
+  }
+  if (enabled === undefined) return undefined;
+  return definition.variants === undefined
+    ? `a flag has no field "enabled": write just ${enabled !== false} in place of the object`
+    : `a flag has no field "enabled": write "state": "${enabled === false ? 'DISABLED' : 'ENABLED'}"`;
 }
 
 /** Error of the JSON schema. flagd's message contains a list of them. */
