@@ -15,6 +15,8 @@ export interface Command<Input = never> {
   /** Options by `--switch` or `--name <value>`. */
   readonly options?: Parameters;
   readonly verbs?: readonly Command[];
+  /** Advice for words that are no verbs, but that users try as such. */
+  readonly verbHints?: ReadonlyMap<string, string>;
   /** Set for a verb that an earlier release took for a name. Without further arguments, the word is still taken for a name. */
   readonly isAlsoName?: boolean;
   /** Kind of the changes that its verbs record, which `conclave changes --kind` then offers. */

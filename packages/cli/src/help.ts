@@ -3,24 +3,27 @@ import { conclave, groups } from './command-tree.ts';
 import { details, paragraph, type View } from './output/layout.ts';
 import { tinted } from './output/text.ts';
 
-/** Returns the help of a command, which begins with its examples. */
+/** Returns the help of a command, which begins with its examples. That of `conclave` itself begins with the commands for a newcomer. */
 export function helpOf(command: Command, path: readonly string[]): View {
   const isRoot = command === conclave;
-  const verbs = Object.entries(isRoot ? groups : { Commands: command.verbs ?? [] });
-  return [
-    paragraph(`${command.summary}.`),
-    section(
-      'Examples',
-      command.examples.flatMap(([purpose, line]) => [tinted('dim', `  # ${purpose}`), `  ${line}`]),
+  const [firstVerbs, ...otherVerbs] = Object.entries(isRoot ? groups : { Commands: command.verbs ?? [] }).map(([title, commands]) =>
+    rows(
+      title,
+      commands.map(({ name, summary }) => [name, summary]),
     ),
+  );
+  const examples = section(
+    isRoot ? 'Examples for on call' : 'Examples',
+    command.examples.flatMap(([purpose, line]) => [tinted('dim', `  # ${purpose}`), `  ${line}`]),
+  );
+  const usage = [
     section('Usage', [command.run && `  ${usageOf(command, path)}`, command.verbs && `  ${path.join(' ')} <command> …`]),
     command.details?.map((text) => ['', paragraph(text)]),
-    verbs.map(([title, commands]) =>
-      rows(
-        title,
-        commands.map(({ name, summary }) => [name, summary]),
-      ),
-    ),
+  ];
+  return [
+    paragraph(`${command.summary}.`),
+    isRoot ? [usage, firstVerbs, examples] : [examples, usage, firstVerbs],
+    otherVerbs,
     rows('Arguments', describe(command.arguments)),
     rows('Options', describe(command.options)),
     isRoot &&

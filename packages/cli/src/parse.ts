@@ -101,8 +101,10 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
 type Misuse = (message: string) => Failure;
 
 /** Returns a message if the first argument resembles a verb of the command, or one that other programs have. */
-function doubtOf({ verbs = [], run }: Command, first: string | undefined, path: readonly string[]): string | undefined {
+function doubtOf({ verbs = [], verbHints, run }: Command, first: string | undefined, path: readonly string[]): string | undefined {
   if (first === undefined || verbs.length === 0) return undefined;
+  const hint = verbHints?.get(first);
+  if (hint !== undefined) return `unknown command "${first}": ${hint}`;
   const names = verbs.map(({ name }) => name);
   const meant = nearest(first, names) ?? (/^(rm|del|delete)$/.test(first) ? names.find((name) => name === 'remove') : undefined);
   if (meant !== undefined) return meant === first ? undefined : `unknown command "${first}": did you mean "${meant}"?`;

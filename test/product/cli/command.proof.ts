@@ -21,7 +21,7 @@ test('names a store that is down in one message', async () => {
 
 test('loads only one small file of another package for the help', async () => {
   const { stdout, stderr } = await conclave(['--help'], { env: { NODE_DEBUG: 'esm' } });
-  expect(stdout).toMatch(/^.*\n\nExamples\n/);
+  expect(stdout).toMatch(/^.*\n\nUsage\n/);
   expect(stderr).toContain('packages/cli/dist/main.js');
   expect(new Set(stderr.match(/(node_modules\/|packages\/(?!cli\/))[\w/@.-]+\.js/g))).toEqual(new Set(['packages/wire/dist/text.js']));
 });

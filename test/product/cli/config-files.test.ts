@@ -56,3 +56,22 @@ test('keeps the names of settings in its errors, also those that options of the 
   await run('config import cart - --yes', 'deadlineMs: 1\ntls: {servername: a}');
   expect(await run('config import cart - --prune --yes', '# empty')).toMatchObject(failed(2, 'deadlineMs, tls.servername'));
 });
+
+test('"config get" answers as "config why" does, and a service may still be called get', async () => {
+  await run('config import get - --yes', 'limit: 725');
+  const { stdout } = await run('config why get limit --json');
+  expect(await run('config get get limit --json')).toMatchObject({ code: 0, stdout });
+  expect(await run('config get')).toMatchObject({ code: 0, stdout: expect.stringContaining('725') });
+});
+
+test('an undo after a pipeline says that it reverts only the prune, and names the command for the rest', async () => {
+  await run('config import cart - --yes --reason first', 'a: 1\nb: 1');
+  await run('config import cart - --yes --reason second', 'a: 2');
+  expect(await run('config undo cart --dry-run')).toMatchObject({ code: 0, stdout: expect.not.stringContaining('prune') });
+  await run('config import cart - --prune --yes --reason second', 'a: 2');
+  expect((await run('config undo cart --dry-run')).stdout).toContain('prune');
+  const { stdout } = await run('config undo cart --yes');
+  expect(stdout).toContain('Only this import is undone');
+  await run(`${/changes undo \d+/.exec(stdout)?.[0]} --yes`);
+  expect((await run('config export cart')).stdout).toBe('a: 1\nb: 1\n');
+});

@@ -13,6 +13,8 @@ test.each([
   ['lcks --watch', 'unknown command "lcks": did you mean "locks"?'],
   ['help lcks', 'did you mean "locks"?'],
   ['locks relase a', 'did you mean "release"?'],
+  ['flags enable shop dark', '"conclave flags set <project> <flag> true"'],
+  ['flags off shop dark', '"conclave flags kill <project> <flag>"'],
   ['locks --wach', 'did you mean --watch?'],
   ['locks --watch release a', 'release has no option --watch'],
   ['changes --since yesterday', '--since: "yesterday" is neither a duration'],
@@ -25,6 +27,10 @@ test.each([
   const { code, stdout, stderr } = await inProcess(line.split(' ')).ended;
   expect({ code, stdout, stderr }).toEqual({ code: 2, stdout: '', stderr: expect.stringContaining(message) });
   expect(stderr).not.toContain('hunter2');
+});
+
+test('the help shows how to get started before the examples for on call', async () => {
+  expect((await inProcess(['--help']).ended).stdout).toMatch(/\nGet started\n.*\nExamples for on call\n.*\nOn call\n/s);
 });
 
 onEveryTarget('conclave', (target) => {

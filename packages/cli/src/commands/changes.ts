@@ -114,6 +114,12 @@ export async function undoChange(change: Change, cli: Context): Promise<void> {
       `To undo an earlier change, name its revision from "conclave config history ${shellWord(subject)}".`,
     );
   await (await cli.operations()).changes.checkUndo(revision, cli.request);
+  const earlier = await importBefore(change, cli);
+  const remainder =
+    earlier &&
+    cli.withConnection(
+      `Only this import is undone, which after a pipeline is the prune. The import before it stays. To undo that too: conclave changes undo ${earlier.revision}`,
+    );
   const plan = [
     line(
       `This undoes change ${revision}: ${action} in ${subject}`,
@@ -122,10 +128,20 @@ export async function undoChange(change: Change, cli: Context): Promise<void> {
       '.',
     ),
     undoLines(shown),
+    remainder,
   ];
   if (!(await cli.confirm('Undo it?', plan, { change }))) return;
   const changed = await (await cli.operations()).changes.undo(revision, cli.change);
-  cli.show(changed, `Undid change ${revision} of ${subject} (revision ${changed.revision}).`);
+  cli.show(changed, [`Undid change ${revision} of ${subject} (revision ${changed.revision}).`, remainder]);
+}
+
+/** Returns the change before an import if it is an import with the same author and reason, as in one run of a pipeline. */
+async function importBefore(change: Change, cli: Context): Promise<Change | undefined> {
+  const { kind, subject, revision, by, reason } = change;
+  const isImport = ({ action, undoes }: Change): boolean => action === 'import' && undoes === null;
+  if (!isImport(change)) return undefined;
+  const { changes } = await (await cli.operations()).changes.list({ kind, subject, before: revision, limit: 1, ...cli.request });
+  return changes.find((one) => isImport(one) && one.by === by && one.reason === reason);
 }
 
 /** Awaits an import whose preview has found no difference. It only adopts manual changes, so its failure is only a warning. */

@@ -108,6 +108,14 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
   },
 };
 
+const get: typeof why = {
+  ...why,
+  name: 'get',
+  isAlsoName: true,
+  summary: 'Another name of "conclave config why"',
+  examples: [['Which value does this setting have?', 'conclave config get cart http.timeoutMs']],
+};
+
 const set: Command<Edit & { value?: string; file?: string }> = {
   name: 'set',
   summary: 'Change a setting, after checking it against the schema of the service',
@@ -236,7 +244,10 @@ const history: Command<Layer & HistoryOptions> = {
 const undo: Command<Layer & { revision?: string }> = {
   name: 'undo',
   summary: 'Undo the latest change of the settings of a service, or an earlier one',
-  details: ['An undo is a change too, so a second undo without a revision brings the value back.'],
+  details: [
+    'An undo is a change too, so a second undo without a revision brings the value back.',
+    'A pipeline imports twice, and prunes the second time. An undo reverts only one import, so name the revision of the other one next.',
+  ],
   examples: [['Undo my change', 'conclave config undo cart']],
   arguments: {
     ...serviceArgument,
@@ -327,7 +338,7 @@ export const config: Command<Partial<Layer> & { reveal?: boolean }> = {
   arguments: { '[service]': 'Show the settings of this service, as "show" does' },
   options: readOptions,
   changeKind: 'setting',
-  verbs: [show, why, set, unset, promote, abort, progress, history, undo, importFile, exportFile],
+  verbs: [show, why, get, set, unset, promote, abort, progress, history, undo, importFile, exportFile],
   async run(input, cli) {
     if (input.service !== undefined) return await show.run?.({ ...input, service: input.service }, cli);
     if (input.env !== undefined || input.instance !== undefined)

@@ -365,6 +365,9 @@ const exportFile: Command<{ project: string; output?: string }> = {
   },
 };
 
+const onHint = '"conclave flags set <project> <flag> true" gives a flag to everyone, and "conclave flags revive" ends a kill';
+const offHint = '"conclave flags kill <project> <flag>" switches a flag off at once, and keeps its rule for "conclave flags revive"';
+
 export const flags: Command<{ project?: string }> = {
   ...list,
   name: 'flags',
@@ -376,6 +379,12 @@ export const flags: Command<{ project?: string }> = {
     ['Give it to a quarter', 'conclave flags rollout shop new-checkout 25'],
   ],
   changeKind: 'flag',
+  verbHints: new Map([
+    ['enable', onHint],
+    ['on', onHint],
+    ['disable', offHint],
+    ['off', offHint],
+  ]),
   verbs: [list, show, evaluate, kill, revive, rollout, create, set, describe, remove, history, undo, importFile, exportFile],
 };
 
