@@ -9,7 +9,7 @@ import { linkWith, replaceParameters, useParameter, usePlace } from './place.ts'
 interface Column<Row> {
   readonly title: string;
   /** `name` and `actions` have no label on narrow screens. */
-  readonly kind?: 'name' | 'number' | 'actions' | 'wide';
+  readonly kind?: 'name' | 'number' | 'actions' | 'wide' | 'widest';
   cell(row: Row, at: number): ComponentChildren;
 }
 

@@ -40,6 +40,7 @@ function expectRefusal(list: string[], status: number): void {
 test('is the cluster well, and what should I do?', async () => {
   const findings = page.getByRole('region', { name: 'What to do' });
   await see(findings, 'Possible deadlock');
+  await see(page, 'with faults on purpose');
   await see(findings, /conclave --endpoints=127.0.0.1:\d+ locks release accounts/);
   await see(findings, 'The health check fails in 1 of 2 instances of payments');
   await go('Cluster');

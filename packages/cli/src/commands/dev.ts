@@ -56,7 +56,8 @@ export const dev: Command<StoreOptions & { readonly demo?: boolean; readonly por
       const endpoints = store.members.flatMap((member) => member.endpoints).join();
       const client = await connect(endpoints, { identity: { application: 'conclave' } });
       started.push(client);
-      const page = await servePage(client, { port: input.port, name: input.demo === true ? 'demo' : 'dev', color: 'green' }, cli);
+      const name = input.demo === true ? 'demo, with faults on purpose' : 'dev';
+      const page = await servePage(client, { port: input.port, name, color: 'green' }, cli);
       started.push(page);
       const shop = input.demo === true ? await startDemo(endpoints, cli) : undefined;
       if (shop !== undefined) started.push(shop);
@@ -181,7 +182,8 @@ function nextSteps(
           step('Ship more carts for free', `${conclave} config set cart shipping.freeFrom 30`),
         ];
   const end = shop === undefined ? 'Ctrl-C stops the store.' : 'The shop tells the effects below. Ctrl-C stops everything.';
-  return ['', 'Open the dashboard. Then, in another terminal in this folder:', steps, '', end];
+  const faults = shop && 'The dashboard opens red on purpose: the shop has a deadlock and a failing instance for you to find.';
+  return ['', faults, 'Open the dashboard. Then, in another terminal in this folder:', steps, '', end];
 }
 
 function parsePort(text: string): number {

@@ -152,7 +152,7 @@ function All() {
                   },
                   { title: 'Project', cell: ({ project }) => project },
                   { title: 'State', cell: (flag) => <State flag={flag} /> },
-                  { title: 'Who gets it', kind: 'wide', cell: ({ audience }) => audience },
+                  { title: 'Who gets it', kind: 'widest', cell: ({ audience }) => audience },
                   list.rows.some(({ declaredBy }) => declaredBy) && {
                     title: 'Declared by',
                     cell: ({ declaredBy }) => declaredBy?.join(', '),

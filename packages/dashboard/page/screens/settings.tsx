@@ -430,7 +430,7 @@ function Origin({ origin: { layer, revision, refusedBy } }: { origin: SettingOri
 
 function Value({ shown: { value, hidden }, charactersMax = 120 }: { shown: ShownValue; charactersMax?: number }) {
   if (hidden !== null) return <Muted>{hidden === 'secret' ? '•••••• secret' : 'not reported'}</Muted>;
-  return <code>{cut(JSON.stringify(value), charactersMax)}</code>;
+  return <code class="setting-value">{cut(JSON.stringify(value), charactersMax)}</code>;
 }
 
 function Progress({ target }: { target: Target }) {
