@@ -7,6 +7,7 @@ import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writ
 import { tmpdir } from 'node:os';
 import { join, resolve, sep } from 'node:path';
 import { parseArgs } from 'node:util';
+import { withPackedLinks } from './packed-links.ts';
 
 interface Manifest {
   readonly name: string;
@@ -42,6 +43,7 @@ const packages = readdirSync('packages')
 const tarballs = new Map(packages.map(({ manifest }) => [manifest.name, tarballOf(manifest)]));
 // Trusted publishing needs each manifest to name the repository in which the workflow runs.
 const origin = registry === undefined ? undefined : originUrl();
+const filesUrl = origin?.replace(/^git\+(.*)\.git$/, `$1/blob/${tag}`);
 
 mkdirSync(folder, { recursive: true });
 for (const name of readdirSync(folder).filter((name) => /^conclave-.*\.tgz$/.test(name))) rmSync(join(folder, name));
@@ -50,10 +52,12 @@ try {
   for (const { dir, manifest } of packages) {
     const stage = join(staging, dir);
     const files = manifest.files.filter((file) => !file.startsWith('!'));
-    for (const file of [...files, 'README.md', 'LICENSE']) cpSync(join(dir, file), join(stage, file), { recursive: true });
-    cpSync('CHANGELOG.md', join(stage, 'CHANGELOG.md'));
+    for (const file of [...files, 'LICENSE']) cpSync(join(dir, file), join(stage, file), { recursive: true });
+    const directory = dir.replaceAll(sep, '/');
+    writeFileSync(join(stage, 'README.md'), withPackedLinks(readFileSync(join(dir, 'README.md'), 'utf8'), directory, filesUrl));
+    writeFileSync(join(stage, 'CHANGELOG.md'), withPackedLinks(readFileSync('CHANGELOG.md', 'utf8'), '.', filesUrl));
     const linked = base !== undefined ? withUrls(manifest, base) : registry !== undefined ? manifest : withPeers(manifest);
-    const repository = origin && { type: 'git', url: origin, directory: dir.replaceAll(sep, '/') };
+    const repository = origin && { type: 'git', url: origin, directory };
     const whole = { ...linked, repository, files: [...manifest.files, 'CHANGELOG.md'], scripts: undefined };
     writeFileSync(join(stage, 'package.json'), JSON.stringify(whole, undefined, 2));
     // The files are already built, and the staging folder has no sources.
