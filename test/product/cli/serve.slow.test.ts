@@ -223,7 +223,7 @@ describe('serve restore from backups', () => {
     const warning = /newer\s+data.*1\s+key\s+at\s+revision\s+7\b.*member-1/s;
     expect((await verb('restore', folder, '--dry-run')).stdout).toMatch(warning);
     expect((await verb('restore', file, '--dry-run', '--json')).stderr).toMatch(warning);
-    expect((await verb('restore', '--dry-run')).stdout).not.toContain('newer');
+    expect(await verb('restore', '--dry-run')).toMatchObject({ code: 0, stdout: expect.not.stringContaining('newer') });
     expect((await verb('restore', file, '--yes')).stdout).toMatch(warning);
     const undone = await verb('restore', join(data, 'member-1'), '--yes', '--json');
     expect(JSON.parse(undone.stdout).content.revision).toBe(7);
@@ -233,7 +233,7 @@ describe('serve restore from backups', () => {
   test('does not warn of data that the backup has too', async () => {
     const file = await saveBackup('c1', 1);
     await storeMemberAt(6);
-    expect((await verb('restore', file, '--dry-run')).stdout).not.toContain('newer');
+    expect(await verb('restore', file, '--dry-run')).toMatchObject({ code: 0, stdout: expect.not.stringContaining('newer') });
   });
 
   test('restores over damaged data, and says that it could not be compared', async () => {
