@@ -6,7 +6,7 @@ import type { Config, Lock } from '@conclave/recipes';
 import { Controller, Get, Injectable, Module, Param, Post } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { z } from 'zod';
-import { database } from './database.mjs';
+import { database } from './database.mts';
 
 const { STORE_URL = '127.0.0.1:2379', PORT = '0', CACHE_DIR } = process.env;
 const schema = z.object({ greeting: z.string().default('hello') });

@@ -1,9 +1,17 @@
-// A service in Fastify. While `conclave dev` runs, start it several times with `node fastify.mjs`, and stop any of them.
+// A service in Fastify. While `conclave dev` runs, start it several times with `npx tsx fastify.mts`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
+import type { AddressInfo } from 'node:net';
 import conclavePlugin from '@conclave/frameworks/fastify';
+import type { Lock } from '@conclave/recipes';
 import Fastify from 'fastify';
 import { z } from 'zod';
-import { database } from './database.mjs';
+import { database } from './database.mts';
+
+declare module '@conclave/frameworks/fastify' {
+  interface Settings {
+    greeting: string;
+  }
+}
 
 const { STORE_URL = '127.0.0.1:2379', PORT = '0', CACHE_DIR } = process.env;
 const app = Fastify();
@@ -16,17 +24,17 @@ await app.register(conclavePlugin, {
 const { conclave } = app;
 app.addHook('onClose', async () => database.close());
 
-const updateLedger = async (_held, dueAt) => {
+const updateLedger = async (_held: Lock, dueAt: Date): Promise<void> => {
   console.log(`begins ${dueAt.toISOString()}`);
   await conclave.lock('ledger', () => database.write(`ends ${dueAt.toISOString()}`));
 };
 await conclave.schedule('ledger', '* * * * * *', updateLedger, { missed: 'all' });
 
 app.get('/', () => conclave.settings.value.greeting);
-app.post('/orders/:id', async ({ params: { id } }) => {
+app.post<{ Params: { id: string } }>('/orders/:id', async ({ params: { id } }) => {
   await conclave.lock(`orders/${id}`, () => database.write(`order ${id}`));
   return 'saved';
 });
 
 await app.listen({ port: Number(PORT), host: '127.0.0.1' });
-console.log(`listens on ${app.server.address().port}`);
+console.log(`listens on ${(app.server.address() as AddressInfo).port}`);

@@ -1,12 +1,13 @@
-// A service in Hono. While `conclave dev` runs, start it several times with `node hono.mjs`, and stop any of them.
+// A service in Hono. While `conclave dev` runs, start it several times with `npx tsx hono.mts`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
+import type { AddressInfo } from 'node:net';
 import { registerServer } from '@conclave/frameworks';
 import { config, lock, schedule } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { serve } from '@hono/node-server';
 import { Hono } from 'hono';
 import { z } from 'zod';
-import { database } from './database.mjs';
+import { database } from './database.mts';
 
 const { STORE_URL = '127.0.0.1:2379', PORT = '0', CACHE_DIR } = process.env;
 const lazy = CACHE_DIR !== undefined;
@@ -31,4 +32,4 @@ app.post('/orders/:id', async (c) => {
 
 const server = serve({ fetch: app.fetch, port: Number(PORT), hostname: '127.0.0.1' });
 await registerServer(client, 'orders', server, { lazy, onClose: () => database.close() });
-console.log(`listens on ${server.address().port}`);
+console.log(`listens on ${(server.address() as AddressInfo).port}`);

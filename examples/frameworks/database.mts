@@ -4,12 +4,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 let isClosed = false;
 
 export const database = {
-  async write(text) {
+  async write(text: string): Promise<void> {
     await sleep(50);
     if (isClosed) throw new Error(`the database is closed, and cannot write "${text}"`);
     console.log(text);
   },
-  close() {
+  close(): void {
     isClosed = true;
     console.log('the database is closed');
   },
