@@ -1,5 +1,5 @@
 /**
- * Creates the data dirs in test/product/e2e/testdata with the server of another checkout, to test that later releases can open them.
+ * Creates the data dirs in test/product/e2e/server/testdata with the server of another checkout, to test that later releases can open them.
  *
  *     node --conditions=@conclave/source --import tsx scripts/leave-data.ts CHECKOUT FOLDER
  *
@@ -15,7 +15,7 @@ import { type Client, connect, del, prefix, put } from '@conclave/sdk';
 import { freePort, RawClient, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
-import { storedContent } from '../test/product/e2e/stored-content.ts';
+import { storedContent } from '../test/product/e2e/server/stored-content.ts';
 
 const [checkout = '', folder = ''] = process.argv.slice(2);
 const server = join(checkout, 'packages', 'server');

@@ -136,7 +136,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       args: [...onSources, 'test/faults/damage/main.ts', '--subjects=ours', '--jobs=1', '--trials=25', `--from=${firstSeed(25, 2_000)}`],
       whole: [...onSources, 'test/faults/damage/main.ts'],
     },
-    { name: 'sim of trials', args: proofs, paths: ['test/sim/trials.proof.ts'], seed: firstSeed(30, 3_000) },
+    { name: 'sim of trials', args: proofs, paths: ['test/sim/trials/trials.proof.ts'], seed: firstSeed(30, 3_000) },
     {
       name: 'mutants',
       isLong: true,
@@ -184,7 +184,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     { name: 'watches', args: proofs, paths: ['test/faults/watch/'], sample: 4 },
   ],
   crashing: [
-    { name: 'loss of a member', args: proofs, paths: ['test/product/e2e/member-loss.proof.ts'], sample: 3 },
+    { name: 'loss of a member', args: proofs, paths: ['test/product/e2e/failures/member-loss.proof.ts'], sample: 3 },
     {
       name: 'powerloss',
       args: [...onSources, 'test/faults/powerloss/main.ts', '--images', '30'],

@@ -65,7 +65,7 @@ export const clientMutants: readonly Mutant[] = [
     name: 'waiter-reads-at-any-member',
     origin: 'planted: the read of a woken waiter takes the longer way through a follower',
     edits: [{ file: 'packages/recipes/src/waitlist/wait-for-turn.ts', find: '.commit(atQuickestMember)', replace: '.commit()' }],
-    finders: [{ file: 'test/sim/writes.slow.test.ts', test: 'to the next holder' }],
+    finders: [{ file: 'test/sim/clients/writes.slow.test.ts', test: 'to the next holder' }],
   },
   {
     name: 'queue-frees-a-slot-twice',

@@ -90,7 +90,7 @@ export const sdkMutants: readonly Mutant[] = [
     name: 'sdk-view-lists-ranges-at-different-revisions',
     origin: 'planted: a view reads its other ranges before the first page has given the revision',
     edits: [{ file: 'packages/sdk/src/kv/pinned-list.ts', find: 'pinned.then(() => read())', replace: 'read()' }],
-    finders: [{ file: 'test/sim/far-client.slow.test.ts', test: 'reads all its ranges at one revision' }],
+    finders: [{ file: 'test/sim/clients/far-client.slow.test.ts', test: 'reads all its ranges at one revision' }],
   },
   {
     name: 'sdk-view-overlooks-a-deletion',
@@ -150,7 +150,7 @@ export const sdkMutants: readonly Mutant[] = [
     name: 'sdk-copy-despite-slow-disks',
     origin: 'planted: quick reads make a fleet copy its writes while all disks are slow',
     edits: [{ file: 'packages/sdk/src/call/write-hedging.ts', find: ' + flushMs <=', replace: ' <=' }],
-    finders: [{ file: 'test/sim/writes.slow.test.ts', test: 'quiet clients' }],
+    finders: [{ file: 'test/sim/clients/writes.slow.test.ts', test: 'quiet clients' }],
   },
   {
     name: 'sdk-copies-without-budget',
@@ -162,7 +162,7 @@ export const sdkMutants: readonly Mutant[] = [
     name: 'sdk-route-outlives-its-term',
     origin: 'planted: writes stay with the former leader',
     edits: [{ file: 'packages/sdk/src/connection/restore-detector.ts', find: 'this.#engine.balancer.route.reset();', replace: ';' }],
-    finders: [{ file: 'test/sim/writes.slow.test.ts', test: 'after an election' }],
+    finders: [{ file: 'test/sim/clients/writes.slow.test.ts', test: 'after an election' }],
   },
   {
     name: 'sdk-spare-lease-for-two-locks',

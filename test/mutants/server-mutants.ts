@@ -7,7 +7,7 @@ export const unit = (file: string, test?: string): Finder => ({
   ...(test !== undefined && { test }),
 });
 
-const sickMember = (test: string): Finder => ({ file: 'test/product/e2e/sick-member.slow.test.ts', test });
+const sickMember = (test: string): Finder => ({ file: 'test/product/e2e/failures/sick-member.slow.test.ts', test });
 
 const conformance = (test: string): Finder => ({
   file: 'test/etcd/conformance/conformance.slow.test.ts',

@@ -2,7 +2,7 @@ import type { Finder, Mutant } from './mutant.ts';
 
 const operations = 'packages/recipes/src/operations/config';
 const folder = 'packages/recipes/src/config';
-const modelled = (seeds: number, fault = ''): Finder => ({ file: 'test/sim/trials.proof.ts', seeds, environment: { FAULT: fault } });
+const modelled = (seeds: number, fault = ''): Finder => ({ file: 'test/sim/trials/trials.proof.ts', seeds, environment: { FAULT: fault } });
 
 /** Bugs in the trials of settings. */
 export const trialMutants: readonly Mutant[] = [

@@ -18,11 +18,11 @@ import { parseArgs } from 'node:util';
 import { type History, historyLines, showFinding } from '@conclave/testkit';
 import { Crossings } from '../../packages/server/test/index-check.ts';
 import { drawPlan, type PlanLimits } from './plan.ts';
-import { recipeChecks } from './recipes.ts';
 import { faultsOf, runSeed, runSeeds, type SeedOutcome, type SeedsOptions, simulateSeed } from './run-seeds.ts';
 import { drawServePlan } from './serve/plan.ts';
 import { wantedOfServe } from './serve/simulation.ts';
 import { replayCommand, shrink } from './shrink.ts';
+import { recipeChecks } from './workloads/recipes.ts';
 
 const { values: flags } = parseArgs({
   options: {

@@ -1,15 +1,15 @@
 import { connect, preload } from '@conclave/sdk';
 import { Machine } from '@conclave/testing/simulation';
 import { type Finding, type History, recordingTransport } from '@conclave/testkit';
-import { Admin } from './admin.ts';
-import { SimulatedClient } from './client.ts';
-import { Faults } from './faults.ts';
-import type { Member } from './member.ts';
+import { Verdict } from './checks/verdict.ts';
+import { Faults } from './faults/faults.ts';
 import { type Plan, randomOf } from './plan.ts';
-import type { RecipeCheck } from './recipe-check.ts';
-import { recipeChecks } from './recipes.ts';
-import { Verdict } from './verdict.ts';
-import { World } from './world.ts';
+import { Admin } from './workloads/admin.ts';
+import type { RecipeCheck } from './workloads/recipe-check.ts';
+import { recipeChecks } from './workloads/recipes.ts';
+import { SimulatedClient } from './world/client.ts';
+import type { Member } from './world/member.ts';
+import { World } from './world/world.ts';
 
 /** Result of one run. */
 export interface RunResult {

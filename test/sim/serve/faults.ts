@@ -1,5 +1,5 @@
 import type { Random } from '@conclave/testing';
-import { drawPartition } from '../faults.ts';
+import { drawPartition } from '../faults/faults.ts';
 import { exponential, randomOf } from '../plan.ts';
 import { imageOf, isDetectable } from './old-disks.ts';
 import { type StrikeKind, strikeKinds } from './plan.ts';

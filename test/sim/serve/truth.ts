@@ -7,7 +7,7 @@ import { foundingConfigOf, joinerIdOf } from '../../../packages/server/src/serve
 import { durableIndexOf } from '../../../packages/server/src/storage/backend/buffered-store.ts';
 import type { Store } from '../../../packages/server/src/storage/backend/store.ts';
 import { restorationUnderWay } from '../../../packages/server/src/storage/snapshot/restore.ts';
-import { RaftTrace } from '../raft-trace.ts';
+import { RaftTrace } from '../checks/raft-trace.ts';
 import type { Site } from './site.ts';
 import type { Rows } from './volume.ts';
 import type { ServeWorld } from './world.ts';

@@ -3,9 +3,9 @@ import { type LinkState, type Machine, SimulatedCalls, SimulatedPeers } from '@c
 import { newSecret, Secret } from '../../../packages/server/src/serve/credentials/secret.ts';
 import type { Answer } from '../../../packages/server/src/serve/status/report.ts';
 import { Crossings } from '../../../packages/server/test/index-check.ts';
-import { Findings } from '../findings.ts';
+import { Findings } from '../checks/findings.ts';
 import { randomOf } from '../plan.ts';
-import { Trace } from '../trace.ts';
+import { Trace } from '../world/trace.ts';
 import { Checks } from './checks.ts';
 import { Operator } from './operator.ts';
 import type { ServePlan } from './plan.ts';

@@ -1,0 +1,218 @@
+import { type QueueConsumer, type QueueItem, queue, type WorkQueue } from '@conclave/recipes/kit';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, del, isConclaveError, prefix, put } from '@conclave/sdk';
+import { exponential } from '../plan.ts';
+import { type ClientProcess, isTrouble } from '../world/client.ts';
+import type { World } from '../world/world.ts';
+import type { Activity, RecipeCheck } from './recipe-check.ts';
+
+const name = 'work';
+const root = 'conclave/queue/1/work/';
+const maxItems = 40;
+const maxAttempts = 3;
+
+/** History of one call of `add`. */
+interface Item {
+  outcome: 'unknown' | 'added' | 'refused';
+  readonly isPoison: boolean;
+  /** Attempts that have begun. */
+  readonly attempts: { readonly number: number; readonly token: bigint }[];
+  /** Tokens of the guarded writes, by their revision. */
+  readonly writes: Map<bigint, bigint>;
+  /** Attempt whose process may still act on the item. */
+  active: QueueItem<number> | undefined;
+  hasSucceeded: boolean;
+}
+
+/**
+ * Each process adds items and consumes them. Checks that no added item is lost and no refused one appears, that an item has one
+ * consumer at a time and each attempt once, with rising tokens, that the queue stays within its limit, and that it drains.
+ */
+export class QueueCheck implements RecipeCheck {
+  readonly outgrowsQuota = true;
+  readonly #world: World;
+  readonly #items = new Map<number, Item>();
+  readonly #processes = new Set<ClientProcess>();
+  /** While true, the processes add nothing, so that no new item makes up for a lost wake-up. */
+  #isQuiet = false;
+
+  constructor(world: World) {
+    this.#world = world;
+  }
+
+  start(process: ClientProcess): Activity {
+    const { client, random, runtime } = process;
+    const active = new Set<Item>();
+    let adding = 0;
+    let isStopped = false;
+    let isOpen = true;
+    let consumer: QueueConsumer | undefined;
+    const close = (): void =>
+      void consumer?.close().then(() => {
+        isOpen = false;
+      });
+    const produce = (work: WorkQueue<number>): void =>
+      void runtime.timer(exponential(random, 400), () => {
+        if (isStopped || this.#isQuiet) return;
+        produce(work);
+        adding++;
+        void this.#add(process, work).finally(() => adding--);
+      });
+    const begin = async (): Promise<void> => {
+      const work = await queue<number>(client, name, { maxItems });
+      produce(work);
+      const { leaseTtlSeconds: ttlSeconds } = this.#world.plan.workload;
+      const options = { concurrency: random.pick([1, 1, 3]), maxAttempts, retryDelayMs: 300, ttlSeconds, lazy: true };
+      consumer = await work.consume(options, (item) => this.#work(process, item, active));
+      if (isStopped) close();
+    };
+    begin().catch((error: unknown) => this.#report('recipe-error', `${process.name}: ${String(error)}`));
+    this.#processes.add(process);
+    return {
+      get underWay() {
+        return adding > 0 ? 'add' : isOpen ? 'consume' : '';
+      },
+      stop() {
+        isStopped = true;
+        close();
+      },
+      interrupted() {
+        for (const item of active) item.active = undefined;
+        active.clear();
+      },
+    };
+  }
+
+  /** Checks that the consumers that have lived through the faults still take a new item, and then a whole burst. */
+  async recovered(): Promise<void> {
+    const known = this.#items.size;
+    const isTaken = (): boolean => [...this.#items.values()].slice(known).some(({ attempts }) => attempts.length > 0);
+    const client = (): Client | undefined => [...this.#processes].find((one) => one.isAlive() && !one.isPaused())?.client;
+    for (let waitedMs = 0; !isTaken(); waitedMs += 500) {
+      if (waitedMs > 60_000) return this.#report('queue-stuck', 'no new item was taken for a minute after the faults');
+      // Dead letters and items that a wrong clock has delayed can fill the queue.
+      if (waitedMs === 20_000 && (await client()?.list(prefix(`${root}values/`), { countOnly: true }))?.count === maxItems) return;
+      await this.#world.sleep(500);
+    }
+    await this.#burst();
+  }
+
+  /** Lets the consumers fall idle, adds more items than fit, and expects those consumers to take all that were accepted. */
+  async #burst(): Promise<void> {
+    this.#isQuiet = true;
+    const process = [...this.#processes].find((one) => one.isAlive() && !one.isPaused());
+    if (process === undefined) return;
+    const work = await queue<number>(process.client, name, { maxItems });
+    await this.#world.sleep(5_000);
+    await Promise.all(Array.from({ length: 2 * maxItems }, () => this.#add(process, work)));
+    for (let waitedMs = 0; (await work.counts().catch(() => undefined))?.waiting !== 0; waitedMs += 500) {
+      if (waitedMs > 45_000) return this.#report('queue-stuck', 'the consumers leave the items of a burst waiting');
+      await this.#world.sleep(500);
+    }
+  }
+
+  async finish(client: Client): Promise<void> {
+    const work = await queue<number>(client, name);
+    const consumer = await work.consume({ maxAttempts, retryDelayMs: 0 }, (item) => {
+      const known = this.#begin(item);
+      if (known?.isPoison !== false) throw new Error('poison');
+      known.hasSucceeded = true;
+    });
+    for (let round = 0; ; round++) {
+      const { waiting, delayed, running } = await work.counts().catch(() => ({ waiting: 1, delayed: 0, running: 0 }));
+      if (waiting + delayed + running === 0) break;
+      if (round === 120) return this.#report('queue-stuck', `${waiting} waiting, ${delayed} delayed and ${running} running items stay`);
+      await this.#hurry(client).catch(() => undefined);
+      await this.#world.sleep(500);
+    }
+    await consumer.close();
+    await this.#judge(client);
+  }
+
+  /** Makes the items due that a process with its clock far ahead has delayed. */
+  async #hurry(client: Client): Promise<void> {
+    for (const { key, value } of (await client.list(prefix(`${root}waiting/later/`))).kvs) {
+      const [, dueMs, id] = /later\/(\d+)\/(.*)/.exec(key) ?? [];
+      if (Number(dueMs) < client.runtime.wall() + 600_000) continue;
+      await client
+        .txn()
+        .then(del(key), put(`${root}waiting/later/${'0'.repeat(15)}/${id}`, value))
+        .commit();
+    }
+  }
+
+  async #judge(client: Client): Promise<void> {
+    const { deadLetters } = await operations(client).queues.get(name);
+    const dead = new Map(deadLetters.map((letter) => [Number(letter.value), letter]));
+    const { count } = await client.list(prefix(`${root}values/`), { countOnly: true });
+    if (count !== deadLetters.length) this.#report('queue-leak', `${count} values stay for ${deadLetters.length} dead letters`);
+    for (const [value, { outcome, hasSucceeded, attempts, writes }] of this.#items) {
+      if (outcome === 'added' && !hasSucceeded && !dead.has(value)) this.#report('item-lost', `item ${value} is neither done nor dead`);
+      if (outcome === 'refused' && (attempts.length > 0 || dead.has(value)))
+        this.#report('item-refused', `item ${value} exists all the same`);
+      if ((dead.get(value)?.attempts ?? maxAttempts) !== maxAttempts) this.#report('item-attempts', `item ${value} died too early`);
+      const tokens = [...writes].sort(([one], [other]) => Number(one - other)).map(([, token]) => token);
+      if (tokens.some((token, at) => token < (tokens[at - 1] ?? 0n))) this.#report('item-guard', `an old guard of item ${value} held`);
+    }
+    if (![...this.#items.values()].some((item) => item.hasSucceeded)) this.#report('queue-vacuous', 'no item was done');
+  }
+
+  async #add({ client, random }: ClientProcess, work: WorkQueue<number>): Promise<void> {
+    const value = this.#world.nextValue();
+    const isPoison = random.chance(0.02);
+    const item: Item = { outcome: 'unknown', isPoison, attempts: [], writes: new Map(), active: undefined, hasSucceeded: false };
+    this.#items.set(value, item);
+    try {
+      const { isNew } = await work.add(value, { priority: random.pick([0, 0, 5]), delayMs: random.pick([0, 0, 0, 700]) });
+      if (!isNew) this.#report('item-twice', `the new item ${value} was there before`);
+      item.outcome = 'added';
+    } catch (error) {
+      const isExpected = ['queue-full', 'no-space', 'lease-not-found'].some((code) => isConclaveError(error, code));
+      if (!isExpected && !isTrouble(error)) this.#report('recipe-error', error instanceof Error ? `${error.stack}` : String(error));
+      if (isConclaveError(error) && error.outcome === 'not-applied') item.outcome = 'refused';
+    }
+    const stored = await client.list(prefix(`${root}values/`), { countOnly: true }).catch(() => undefined);
+    if ((stored?.count ?? 0) > maxItems) this.#report('queue-limit', `the queue has ${stored?.count} items`);
+  }
+
+  async #work(process: ClientProcess, attempt: QueueItem<number>, active: Set<Item>): Promise<void> {
+    const { client, random, runtime } = process;
+    const item = this.#begin(attempt);
+    if (item === undefined) return;
+    if (!process.isPaused()) {
+      item.active = attempt;
+      active.add(item);
+    }
+    try {
+      await new Promise<void>((resolve) => void runtime.timer(random.pick([0, 50, 300, 1_500]), resolve));
+      const { succeeded, revision } = await client
+        .txn()
+        .if(attempt.guard)
+        .then(put('fence/queue', `${this.#world.nextValue()}`))
+        .commit();
+      if (succeeded) item.writes.set(revision, attempt.token);
+      if (item.isPoison || random.chance(0.15)) throw new Error('failed on purpose');
+      if (!attempt.signal.aborted) item.hasSucceeded = true;
+    } finally {
+      if (item.active === attempt) item.active = undefined;
+      active.delete(item);
+    }
+  }
+
+  #begin(attempt: QueueItem<number>): Item | undefined {
+    const { value, token, attempt: number } = attempt;
+    const item = this.#items.get(value);
+    if (item === undefined) this.#report('item-invented', `nobody has added the item ${value}`);
+    if (item === undefined) return undefined;
+    if (item.active?.signal.aborted === false) this.#report('item-shared', `item ${value} has two consumers`);
+    if (number > maxAttempts) this.#report('item-attempts', `item ${value} has the attempt ${number}`);
+    if (item.attempts.some((earlier) => earlier.number >= number || earlier.token >= token))
+      this.#report('item-twice', `item ${value} has the attempt ${number} with the token ${token} after an equal or later one`);
+    item.attempts.push({ number, token });
+    return item;
+  }
+
+  #report(rule: string, what: string): void {
+    this.#world.findings.add(rule, what);
+  }
+}
