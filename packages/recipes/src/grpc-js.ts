@@ -41,6 +41,11 @@ const roundRobin: ServiceConfig = {
  * Lets grpc-js find the instances of services in the store. A channel to `etcd:///cart` spreads its calls over the instances of
  * `cart` that are `up`, and follows changes. Applies to all channels that the process creates afterwards.
  *
+ * A channel uses round robin, and avoids instances on which most calls fail. It skips instances with a weight of 0, and otherwise ignores
+ * weights. To balance differently, give it its own `grpc.service_config`. With `zone`, it falls back to other zones when it cannot connect
+ * within its own, or when calls there keep failing. `select` and `canary` apply to all services of a resolver: for different rules,
+ * register another one with its own `scheme`.
+ *
  * @example
  * ```ts
  * import { registerResolver } from '@conclave/recipes/grpc-js';

@@ -58,7 +58,7 @@ const route = /^[^?#]*?\/ofrep\/v1\/evaluate\/flags(?:\/([^?#]+?))?\/?(?:[?#]|$)
 
 /**
  * Returns a handler from `Request` to `Response`, for Hono, Next.js and other frameworks on the Fetch API. It answers paths that end
- * in `/ofrep/v1/evaluate/flags` and `/ofrep/v1/evaluate/flags/<name>`.
+ * in `/ofrep/v1/evaluate/flags` and `/ofrep/v1/evaluate/flags/<name>`. A body may have up to 256 KiB.
  *
  * @example
  * ```ts

@@ -50,6 +50,7 @@ class FinalFailure {
  *
  * A request keeps its host name, in the header `Host` and for the check of the certificate. If an instance is registered as a URL,
  * its path precedes that of the request. A request for `https` never goes to an instance that is registered with `http://`.
+ * The certificate must name the service or the address of the instance. The host name of a registered URL replaces the service's.
  *
  * @param services by host: `http://cart/…`
  * @example

@@ -123,7 +123,15 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     ],
   },
 
-  'docs/guides/expiring-keys.md': { servers: both },
+  'docs/guides/expiring-keys.md': [
+    // Two patterns are JavaScript without types, which a strict compiler refuses. The blocks in TypeScript are compiled without them.
+    { servers: both, skips: ['compiler'] },
+    {
+      languages: ['ts'],
+      before: "import { connect } from '@conclave/sdk';\nconst client = await connect('127.0.0.1:2379');",
+      after: 'await client.close();',
+    },
+  ],
 
   'docs/guides/reads-and-transactions.md': { comments: 'are the whole output' },
 
@@ -135,7 +143,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/sessions.md': {
     servers: both,
     after: 'await successor.close();',
-    prints: ['written true\n', 'elected with the token true', '1 2n\ndropped 1\n'],
+    prints: ['back: busy\n', 'written true\n', 'elected with the token true', '1 2n\ndropped 1\n'],
   },
 
   'docs/guides/testing.md': {

@@ -10,7 +10,7 @@ import { blocksOf, eventually, freePort, systemHas } from '@conclave/testkit';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 
-const guide = 'docs/guides/fencing.md';
+const guide = 'docs/guides/locks.md';
 const [sql = ''] = blocksOf(guide, ['sql']);
 const [output = ''] = blocksOf(guide, ['text']);
 const program = ['--import', 'tsx', 'examples/fencing.ts'];
@@ -74,7 +74,7 @@ test('the example of the guide writes, and is refused after a higher token', asy
   const file = join('.cache', 'fencing-guide.mjs');
   writeFileSync(
     file,
-    blocksOf(guide)
+    blocksOf(guide, ['js postgres'])
       .join('\n')
       .replace('127.0.0.1:2379', server.endpoints[0] ?? ''),
   );

@@ -113,6 +113,10 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
    * Emits the current value of a part of the settings, then each new value. Skips equal values, also if a library has modified the
    * previous one.
    *
+   * Compares by content, including class instances, `URL`, `Temporal`, `Intl` and `net.BlockList`. It reads a private field only through
+   * a getter or method that just returns it. If the part has a function or an unreadable instance that the schema creates, it emits
+   * at every change of any setting. Select the plain value then, and create the instance in the subscriber.
+   *
    * @example
    * ```ts
    * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 } });
@@ -148,6 +152,11 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
    * with the revision, once {@link Config.value} contains the change. A higher layer may override it.
    *
    * The compiler checks the path and the value against the input of the schema.
+   * It accepts paths into records, and those of all branches of a union. Write a dot within a name as `%2E`. Where you name the type
+   * yourself, write `Config<z.output<typeof schema>, z.input<typeof schema>>`.
+   *
+   * If other processes change settings at the same time, it validates the combined result again, and rejects with `conflict` after 20
+   * attempts.
    *
    * @throws ConclaveError `invalid-value` if the schema refuses the settings, `conflict` if the setting was changed after
    * `ifRevision`, `invalid-argument`, `unavailable`, `deadline-exceeded`, …

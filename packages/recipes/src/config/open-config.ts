@@ -26,7 +26,10 @@ import { isPlain, type PartialSettings, type Setting, type SettingPath } from '.
 import { fromVariable, valueFields } from './values/typed-text.ts';
 
 export interface ConfigReportOptions {
-  /** JSON Schema of the settings, for a library that gives none; null to report none. Default: that of the option `schema`. */
+  /**
+   * JSON Schema of the settings, for a library that gives none; null to report none. It may have up to 250 KiB, and must not refer to
+   * other documents. Default: that of the option `schema`.
+   */
   readonly jsonSchema?: object | null | undefined;
 }
 
@@ -34,25 +37,30 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   /**
    * Schema of zod, valibot, arktype or any other library that follows the Standard Schema specification. Validates all layers
    * together. If it is asynchronous, later changes wait for its result.
+   * A path that it does not know causes a warning, except in the layers `shared` and `environment`. With arktype, that needs
+   * `'+': 'delete'`.
    */
   readonly schema: Schema;
   /** Values of the lowest layer. Default: none, so that only the defaults of the schema apply. */
   readonly defaults?: PartialSettings<SchemaInput<Schema>> | undefined;
-  /** Path of a JSON or YAML file, which is read once. Default: none. */
+  /** Path of a JSON or YAML 1.2 file in UTF-8 or UTF-16, which is read once. Default: none. */
   readonly file?: string | undefined;
   /**
    * Replaces `${NAME}` and `${NAME:-default}` in the values of `file` by environment variables. `$${` stands for `${`. Default:
-   * references stay as they are, with a warning that `false` turns off.
+   * references stay as they are, with a warning that `false` turns off. `${NAME-default}` works too. `config` rejects if a variable
+   * without a default is not set.
    */
   readonly expand?: boolean | undefined;
   /**
    * Path of a `.env` file, or several, with variables for `env` and `expand`. Those of the process override them, and later files
-   * override earlier ones. A missing file is skipped. `process.env` is not modified. Default: none.
+   * override earlier ones. A missing file is skipped. `process.env` is not modified. The format is that of dotenv, and references in
+   * it are not expanded. Default: none.
    */
   readonly envFile?: string | readonly string[] | undefined;
   /**
    * Paths of settings, each with the file that contains its value, such as `{ 'db.password': '/run/secrets/db' }`. The values are
-   * secret, and override the store. The files are read again every 5 s. Default: none.
+   * secret, and override the store. The files are read again every 5 s. A file must not be empty at the start. If it later
+   * becomes invalid, its previous value stays in use. Default: none.
    */
   readonly secretFiles?: { readonly [Path in SettingPath<SchemaInput<Schema>>]?: string | undefined } | undefined;
   /**

@@ -157,6 +157,7 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
 
   /**
    * Emits the current result of `pick`, then each new one when flags change. Skips equal results.
+   * Does not emit when only the time has changed, although a rule can read it as `$flagd.timestamp`.
    *
    * @example
    * ```ts

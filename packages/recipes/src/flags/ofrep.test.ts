@@ -101,7 +101,7 @@ test.each(['/login?next=/ofrep/v1/evaluate/flags', '/?a=/ofrep/v1/evaluate/flags
 
 test('the provider that the manual prints follows a kill', async () => {
   using server = await listen();
-  const printed = /`new OFREPWebProvider\((.*?)\)`/.exec(readFileSync('docs/reference/flags.md', 'utf8'))?.[1];
+  const printed = /`new OFREPWebProvider\((.*?)\)`/.exec(readFileSync('docs/guides/flags.md', 'utf8'))?.[1];
   const provider = new OFREPWebProvider(runInNewContext(`(${printed})`, { baseUrl: server.baseUrl }));
   vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
   try {

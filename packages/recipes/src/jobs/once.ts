@@ -15,7 +15,7 @@ import { retryWhileHeld, writeUnder } from './under-lock.ts';
 export interface OnceOptions extends Pick<LockOptions, 'ttlSeconds' | 'signal' | 'timeoutMs'> {
   /**
    * Minimum time for which a finished run is remembered, in whole seconds. After that, the same name runs again. `Infinity`
-   * remembers it for good, as a migration needs. Default: one day.
+   * remembers it for good, as a migration needs. A run can be remembered for up to about four times as long. Default: one day.
    */
   readonly keepSeconds?: number | undefined;
   /**

@@ -56,6 +56,8 @@ export class Lock extends Held {
  *
  * With a list of names, it queues for all of them in one transaction, and holds them with one token. Callers can therefore name
  * them in any order without a deadlock.
+ * While it waits for one name, it blocks later callers of the others, and is listed as their holder. After a session has handed its
+ * lease over, the successor must ask for the same list.
  *
  * A distributed lock cannot stop a process that does not know yet that it has lost the lock. Pass `held.signal` to your
  * operations, send `held.token` to the resource that they change, or add `held.guard` to the transaction.
@@ -65,6 +67,18 @@ export class Lock extends Held {
  *
  * Waits through a short outage. If one outlasts its lease (`ttlSeconds`), the call rejects with `lock-lost` and the outcome
  * `not-applied`. A standby should therefore use `lead`.
+ *
+ * A `lock-timeout` names the holder in `details.holder`. If this process holds the lock itself, the `cause` shows the line that took it.
+ *
+ * A client reuses the lease of a released lock if `ttlSeconds` is from 2 to 60, so only `token` tells successive holders apart. It keeps
+ * one spare lease until a minute after its last lock, and others stay listed for up to `ttlSeconds`. If you read `held.key` or attach a
+ * key to the lease, the release revokes the lease instead, which deletes the attached keys.
+ *
+ * The key is watched only after 40 ms, so `signal` may not abort if someone deletes the key of a lock that is held only briefly. The call
+ * still rejects with `lock-lost`, or `release` warns, unless the store refuses the release or takes more than 0.5 s to answer it.
+ *
+ * Does not use the server's `Lock` RPC. Another client that calls it must give each retry a new lease: as on etcd, the earlier call can
+ * delete the key of a retry on the same lease.
  *
  * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`, `lock-nested`
  * @example

@@ -57,6 +57,7 @@ export class WriteLock extends Lock {
   /**
    * Turns the lock into a read lock, without letting a writer in between. Readers that wait directly behind it join at once. From
    * the call on, write nothing: `guard` and `token` stay valid, but no longer exclude readers. Idempotent.
+   * If a session hands over a downgraded lock, it stays held until the successor calls `writeLock` or `lock`.
    *
    * @throws ConclaveError `lock-lost`, `lock-released`
    */
@@ -81,6 +82,8 @@ export class WriteLock extends Lock {
  *
  * A call for the same name from within the body would wait for ever, and rejects with `lock-nested`. Only calls from a body can be
  * detected, so there is no form without a body.
+ * That includes work that the body starts without awaiting it. The check uses `AsyncLocalStorage`, which makes every promise of the
+ * process a little slower on Node 20 and 22.
  *
  * @throws the error of the body; ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lock-nested`, `lease-in-use`
  * @example

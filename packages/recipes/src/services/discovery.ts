@@ -49,7 +49,10 @@ export interface PickOptions {
 }
 
 export interface CallOptions extends PickOptions {
-  /** Passed on to the call. A timeout, as with `AbortSignal.timeout`, counts against the instance; any other abort does not. */
+  /**
+   * Passed on to the call. A timeout, as with `AbortSignal.timeout`, counts against the instance; any other abort does not. With
+   * node-fetch, pass the signal here, because its errors do not say what caused an abort.
+   */
   readonly signal?: AbortSignal | undefined;
 }
 

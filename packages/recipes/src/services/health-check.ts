@@ -17,6 +17,9 @@ export interface HealthContext {
  * Check of an instance. A function fails if it throws, or returns `false`, an error, or a response whose `ok` is false or whose
  * `statusCode` is not 2xx.
  * A path such as `/healthz` is requested at the address of the instance, and fails unless the status is 2xx.
+ * It follows no redirects. Pass a function if you need headers, another port or a private CA.
+ * A function should end when its signal aborts: one that hangs counts as failed for ten intervals. Callers can read the message of
+ * its error, from which only obvious secrets such as `password=…` are removed.
  */
 export type HealthCheck = string | ((context: HealthContext) => unknown);
 

@@ -30,6 +30,22 @@ export interface RegisteredInstance extends InstanceValues {
  * await using instance = await register(client, 'cart', { address: '10.0.0.7:8080', layout: plain });
  * console.log((await client.get('cart/10.0.0.7:8080'))?.value); // 10.0.0.7:8080
  * ```
+ * @example
+ * ```ts
+ * // The layout above is that of go-zero. This one has the HTTP endpoints of kratos.
+ * const kratos: ServiceLayout = {
+ *   prefix: (service) => `/microservices/${service}/`,
+ *   write: ({ id, service: name, version = '', metadata = {}, address, state }) =>
+ *     state === 'up' ? JSON.stringify({ id, name, version, metadata, endpoints: [`http://${address}`] }) : undefined,
+ *   read: (value) => {
+ *     const { version, metadata, endpoints } = JSON.parse(value);
+ *     return { address: new URL(endpoints[0]).host, version, metadata };
+ *   },
+ * };
+ * await using instance = await register(client, 'orders', { address: '10.0.0.7:8000', layout: kratos, drainMs: 0 });
+ * await using orders = await discover(client, 'orders', { layout: kratos });
+ * console.log(orders.pick().address); // 10.0.0.7:8000
+ * ```
  */
 export interface ServiceLayout {
   /** Returns the prefix of a service's keys. The id of each instance is appended. */
@@ -92,6 +108,8 @@ export const ownLayout: ServiceLayout = {
  * so that Go and Node find each other. It stores an address and metadata, and only for instances that are `up`.
  *
  * As in Go, all keys below `cart/` belong to `cart`, so choose names that do not nest.
+ * It rejects `weight`, `zone`, `tags` and `version`. Callers cannot see an instance drain, so if a whole service stops, they keep its
+ * instances for 30 s.
  *
  * @example
  * ```ts

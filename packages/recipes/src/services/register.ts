@@ -65,6 +65,8 @@ const drainMsDefault = 1_000;
 /**
  * Registers an instance of a service. The entry exists as long as the process runs, is restored after an outage of the store, and
  * is removed within `ttlSeconds` after a crash.
+ * `client.close()` drains and removes it, whereas `client.drain()` leaves it registered. With `lazy`, or after the start, a missing
+ * permission causes a warning and retries.
  *
  * @throws ConclaveError `invalid-argument`; `deadline-exceeded` when the entry is not written in time, in which case the instance
  * is not registered; `cancelled`, `permission-denied`, …

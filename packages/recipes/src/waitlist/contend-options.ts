@@ -13,6 +13,7 @@ export interface ContendOptions {
    * Uses this lease instead of one of its own. The place then ends together with everything else under the
    * lease. A lease can have only one place in a queue: a second attempt with the same name rejects with `lease-in-use`. If the
    * lease belongs to a session that was taken over from another process, a place that it had there continues with the same token.
+   * If a call is cancelled or times out, a delayed request can leave its key behind until this lease ends.
    * Default: a lease that nothing else uses meanwhile.
    */
   readonly lease?: Lease | undefined;

@@ -9,7 +9,10 @@ import { operationsIn } from '../definition/rule.ts';
 /** Value of an attribute. It must have the same type as that in the context: `7` is not `'7'`. */
 export type AttributeValue = string | number | boolean;
 
-/** Tests of one attribute, which must all hold. Only `not` holds for a missing attribute. */
+/**
+ * Tests of one attribute, which must all hold. Only `not` holds for a missing attribute. `not` does not look into a list. For that, write
+ * a rule such as `{ '!': [{ in: ['guest', { var: ['roles', ''] }] }] }`.
+ */
 export interface AttributeTest {
   readonly not?: AttributeValue | readonly AttributeValue[] | undefined;
   /** Item of an attribute that is a list, or part of one that is text. */

@@ -83,7 +83,8 @@ export class LockOperations {
   }
 
   /**
-   * Returns the locks with their holders and queues, sorted by name.
+   * Returns the locks with their holders and queues, sorted by name. A lagging server may omit the newest locks. The process behind
+   * a lock of Go or `etcdctl` is unknown.
    *
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
