@@ -165,5 +165,4 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
       'cart/bills/1 two apples',
     ],
   },
-
 };

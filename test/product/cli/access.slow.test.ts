@@ -7,11 +7,11 @@ import { parseEnv, promisify } from 'node:util';
 import { lock, register } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { readBlocks, etcdBinary, ScratchDir, systemHas } from '@conclave/testkit';
+import { etcdBinary, readBlocks, ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CertificateFiles } from '../../network/tls/certificate-files.ts';
 import { sectionOfUsers } from '../../docs/shell-blocks.ts';
+import { CertificateFiles } from '../../network/tls/certificate-files.ts';
 import { inProcess } from './conclave.ts';
 
 const failed = (code: number, text: string) => ({ code, stderr: expect.stringContaining(text) });

@@ -4,7 +4,14 @@ import { join } from 'node:path';
 import { connect } from '@conclave/sdk';
 import { BlockChecklist, etcdBinary, eventually, freePort, launchEtcd, launchServer, ScratchDir, serverScript } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
-import { type ShellBlock, sectionOfUsers, sectionsOfRecovery, sectionsWithBucket, sectionsWithoutSystemd, shellBlocks } from '../../docs/shell-blocks.ts';
+import {
+  type ShellBlock,
+  sectionOfUsers,
+  sectionsOfRecovery,
+  sectionsWithBucket,
+  sectionsWithoutSystemd,
+  shellBlocks,
+} from '../../docs/shell-blocks.ts';
 import { shell } from './conclave.ts';
 import { isAlive } from './processes.ts';
 
