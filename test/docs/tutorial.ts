@@ -138,6 +138,15 @@ export async function followTutorial(reader: Reader): Promise<void> {
   const runsBefore = runsIn(other).length;
   await complete();
   await eventually('the other instance runs the job', () => runsIn(other).length > runsBefore, 60_000);
+
+  saveFile();
+  const mailerCommand = nextCommand();
+  const interrupted = await start(mailerCommand);
+  await pressCtrlC(interrupted);
+  const terminated = await start(mailerCommand);
+  terminated.terminate();
+  expect(await terminated.exited, terminated.output).toBe(0);
+  for (const { output } of [interrupted, terminated]) expect(output).toBe('mailer leads\nmailer has stopped\n');
   await Promise.all([other, shop].map(pressCtrlC));
 
   const runs = [one, other].flatMap(runsIn);

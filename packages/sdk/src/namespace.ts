@@ -175,7 +175,7 @@ export interface Namespace {
 
   /**
    * Reads keys and keeps a local copy of them up to date. Several targets form one view, which always shows all of them at the
-   * same revision. Targets must not overlap.
+   * same revision, and therefore delays each change by about one round trip. Targets must not overlap.
    *
    * Resolves when all keys have been read. From then on, the view recovers from lost connections by itself. If the history it
    * missed was compacted, it reads all keys again and reports the differences.

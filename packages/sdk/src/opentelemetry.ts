@@ -31,6 +31,7 @@ export interface SpanOptions {
  *
  * The recipes add the spans `lock wait`, `lock hold`, `leadership wait`, `leadership hold`, `job run` and `queue item`, with the
  * attribute `conclave.name`. Each run of a schedule and each item has its own trace, linked to the span that started the recipe.
+ * A `once` job stays in its caller's trace. A span of a hold has the fencing token as `conclave.token`, and records a loss as an error.
  *
  * @example
  * ```ts

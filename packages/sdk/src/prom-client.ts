@@ -48,6 +48,9 @@ export interface PromMetricsOptions {
  * | `job_overdue`                  | gauge     | `job`           | 1 while a schedule is overdue                        |
  * | `settings_rejected`            | gauge     | `service`       | stored settings that the service refuses as invalid  |
  *
+ * The `code` of a wait is `ok`, `taken` for `tryLock`, or an error code. `end` is `released` or `lost`. `result` is `succeeded`, `failed`,
+ * `timed-out` or `interrupted`. `lock`, `election` and `job` each take 100 different values, and further ones are reported as `other`.
+ *
  * @example
  * ```ts
  * import { promMetrics } from '@conclave/sdk/prom-client';

@@ -5,10 +5,9 @@ import { CertificateAuthority, launchEtcd, RawClient } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { expect, type TestContext } from 'vitest';
-import { DnsServer } from '../../product/e2e/dns-server.ts';
 
 /**
- * Starts an etcd with TLS, client certificates, passwords and DNS records, for the guide to connections. Returns a function that
+ * Starts an etcd with TLS, client certificates and passwords, for the guide to connections. Returns a function that
  * puts its addresses and files into a program.
  */
 export async function startSecuredEtcd(dir: string, { onTestFinished }: TestContext): Promise<(program: string) => string> {
@@ -37,14 +36,6 @@ export async function startSecuredEtcd(dir: string, { onTestFinished }: TestCont
   const login = await raw.unary(Auth.methods.authenticate, { name: 'app', password: 'secret' });
   writeFileSync(path('token'), login.response?.token ?? '');
   connection.close();
-  const dns = await DnsServer.listen();
-  onTestFinished(() => dns[Symbol.asyncDispose]());
-  const port = Number(etcd.address.split(':').at(-1));
-  dns.records.set('_etcd-client-ssl._tcp.example.com', [{ name: 'localhost', port, priority: 0, weight: 0 }]);
 
-  return (program) =>
-    program
-      .replaceAll(/etcd-\d\.example:2379/g, etcd.address)
-      .replaceAll('/etc/app', dir)
-      .replaceAll('10.0.0.53', dns.address);
+  return (program) => program.replaceAll(/etcd-\d\.example:2379/g, etcd.address).replaceAll('/etc/app', dir);
 }

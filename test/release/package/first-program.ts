@@ -5,7 +5,7 @@ import { Program } from './program.ts';
 
 /** Program of the guide that starts its own server. */
 export const firstProgram: string =
-  readBlocks('docs/guides/embedding.md').find(({ section }) => section.startsWith('A first program'))?.code ?? '';
+  readBlocks('docs/guides/installing.md').find(({ section }) => section.startsWith('A first program'))?.code ?? '';
 
 export interface FirstRun {
   readonly dir: string;

@@ -58,10 +58,15 @@ export class Program {
     if (!isSaid()) throw new Error(`the process ended, and its output does not match ${what}:\n${this.output}`);
   }
 
+  /** Sends SIGTERM, as a service manager would. */
+  terminate(): void {
+    this.#child.kill('SIGTERM');
+  }
+
   async end(): Promise<void> {
     const { pid, exitCode, signalCode } = this.#child;
     if (this.#isGroup && pid !== undefined && exitCode === null && signalCode === null) process.kill(-pid, 'SIGINT');
-    else this.#child.kill('SIGTERM');
+    else this.terminate();
     await this.exited;
   }
 }

@@ -94,6 +94,9 @@ export interface InterceptedCall {
  * Errors thrown after `next()` or in a listener are logged and do not affect the call. Without `next()`, a call fails at its
  * deadline, and a stream waits.
  *
+ * A stream may carry many watches, which all fail if it is refused. Calls that fail before they start, such as for an invalid argument,
+ * pass no middleware. An `AsyncLocalStorage` context around `next()` applies to the whole call, retries included.
+ *
  * @example
  * ```ts
  * const slowCalls: Middleware = (call, next) => {

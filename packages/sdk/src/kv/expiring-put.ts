@@ -33,6 +33,9 @@ const putIfAbsentOptions = new KnownOptions<PutIfAbsentOptions>('putIfAbsent', {
  * with the outcome `unknown`. A second call could then return false because of the first, so store an id of the writer as the value if you
  * need to tell them apart.
  *
+ * With `ttlSeconds`, the call reads the key first, so a refused attempt usually costs only that read. Attempts that race for an absent key
+ * each cost a lease, which the losers revoke.
+ *
  * @throws ConclaveError `invalid-argument`, `permission-denied`, `unavailable`, `deadline-exceeded`, …
  * @example
  * ```ts
