@@ -142,7 +142,10 @@ for (const page of pages) {
   stage(page, listed.has(page) && page !== indexPage);
 }
 const [, program] = /^(```ts\n.*?^```)/ms.exec(readFileSync('README.md', 'utf8')) ?? [];
-write(`${staged}/index.md`, `---\n${readFileSync(`${tools}/home.yaml`, 'utf8')}---\n\n## A lock, with a server in your process\n\n${program}\n`);
+write(
+  `${staged}/index.md`,
+  `---\n${readFileSync(`${tools}/home.yaml`, 'utf8')}---\n\n## A lock, with a server in your process\n\n${program}\n`,
+);
 cpSync(`${tools}/node_modules/mermaid/dist/mermaid.min.js`, `${staged}/public/mermaid.js`);
 sections.splice(-1, 0, { text: 'API reference', items: [...(await writeApi())] });
 write(`${staged}/sidebar.json`, JSON.stringify(sections.map((section, at) => ({ ...section, collapsed: at > 1 }))));
