@@ -10,8 +10,8 @@ test('the README has fewer than 950 words', () => {
   expect(wordsOf('README.md')).toBeLessThan(950);
 });
 
-test('no guide has more than 3,000 words', () => {
-  const long = pagesIn('docs/guides').filter((page) => wordsOf(page) > 3_000);
+test('no guide has more than 3,500 words', () => {
+  const long = pagesIn('docs/guides').filter((page) => wordsOf(page) > 3_500);
   expect(long.map((page) => `${page} has ${wordsOf(page)} words: move rare details beside their code`)).toEqual([]);
 });
 

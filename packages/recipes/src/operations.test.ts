@@ -80,3 +80,15 @@ test('withoutSecrets hides a summary that quotes the beginning of a secret', () 
   const edit = { name: 'db', key: 'db', old: null, value, hidden: null, summary: `(none) → ${value.slice(0, 39)}…` };
   expect(JSON.stringify(withoutSecrets({ ...edit, undoSummary: edit.summary }))).not.toContain('hunter2');
 });
+
+test('withoutSecrets hides the value in the sentences of a plain flag only if it is secret', async () => {
+  await using c = await cluster({ size: 1 });
+  const { flags } = operations(await c.client());
+  const url = `postgres://app:${'hunter2'.repeat(10)}@db/shop`;
+  const imported = await c.run(flags.import('shop', { flags: { database: url } }));
+  await c.run(flags.import('shop', { flags: { 'api-token': 'hunter2', size: 30 } }));
+  await c.run(flags.kill('shop', 'api-token'));
+  const listed = withoutSecrets(await c.run(flags.list()));
+  expect(JSON.stringify([listed, withoutSecrets(imported)])).not.toContain('hunter2');
+  expect(listed.flags.at(-1)?.audience).toBe('30 for everyone.');
+});

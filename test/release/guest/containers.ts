@@ -47,7 +47,7 @@ export async function runCompose(guest: Guest): Promise<void> {
     assert.match(await compose('logs m3'), /"state":"healing"/);
   });
   await step('restores a backup after the loss of all data, and keeps the URL', async () => {
-    const restore = guide('disaster-recovery').containing('serve restore /var/backups/conclave ').split('conclave serve ')[1]!.trim();
+    const restore = guide('backups').containing('serve restore /var/backups/conclave ').split('conclave serve ')[1]!.trim();
     await guest.until(`ls ${backups}`);
     await compose('down; docker volume rm conclave_m{1,2,3}');
     await compose(`run --rm m1 ${restore} --yes`);

@@ -1,4 +1,4 @@
-/** Runs the units, the image, the Compose file and the chart in a virtual machine: `npm run guest [-- STAGE…]`. See docs/internals/proofs.md. */
+/** Runs the units, the image, the Compose file and the chart in a virtual machine: `npm run guest [-- STAGE…]`. See test/README.md. */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { systemHas } from '@conclave/testkit';

@@ -64,7 +64,7 @@ export async function runUnits(guest: Guest): Promise<void> {
     await guest.until(`${overview} | grep 'show that a cluster existed'`);
   });
   await step('restores from the mount, and keeps the URL', async () => {
-    const block = (index: number): string => guide('disaster-recovery').below('Restore', index).trim();
+    const block = (index: number): string => guide('backups').below('Restore', index).trim();
     await guest.run(withPath(`${block(0)}\n${block(2)} --yes\n${block(4)}`));
     await untilServing();
   });

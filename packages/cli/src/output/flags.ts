@@ -131,9 +131,8 @@ function ruleSummary({ percent, definition }: FlagInfo): string | null {
 }
 
 function defaultOf({ variants, defaultVariant }: FlagDefinition): string {
-  const value = variants[defaultVariant ?? ''];
-  if (typeof value === 'boolean') return value ? 'on' : 'off';
-  return value === undefined ? "the caller's default" : brief(JSON.stringify(value), 60);
+  // The variant of a plain value has a name that says nothing.
+  return defaultVariant === 'fixed' ? brief(JSON.stringify(variants['fixed'] ?? null), 60) : (defaultVariant ?? "the caller's default");
 }
 
 /** Returns the attributes of a context that the rule of a flag reads, also through the shared rules of its project. */

@@ -36,12 +36,11 @@ export class PatternHistory {
     // A job with a date runs once. Making up for its old date would run a postponed job early, and twice.
     if (record === undefined || definition === undefined || (isDate(definition) && isDate(this.#own))) return;
     const last = lastOf(record);
-    const missed = firstIn({ timetable: this.#timetable, from: last, to: startedAt }, last);
-    const isWithdrawn = (pause !== undefined || hasOlderProcess) && missed === undefined;
-    const isTooDense = missed !== undefined && this.#timetable.withPattern(definition)?.isDenserThan(this.#timetable, missed);
-    const isReturn = former.slice(-1).some((one) => one.to > last && isSamePattern(one, this.#own));
-    const isDropped = isTooDense || isReturn || isSamePattern(definition, this.#own);
-    const replaced = isDropped ? [] : [{ ...definition, from: isWithdrawn ? startedAt : (former.at(-1)?.to ?? last), to: startedAt }];
+    const from = Math.max(last, former.at(-1)?.to ?? last);
+    const isWithdrawn = (pause !== undefined || hasOlderProcess) && (this.#timetable.after(last) ?? Number.POSITIVE_INFINITY) > startedAt;
+    const isReturn = from > last && former.slice(-1).some((one) => isSamePattern(one, this.#own));
+    const isDropped = isSamePattern(definition, this.#own) || this.#displaces(definition, { from, to: startedAt }, isReturn);
+    const replaced = isDropped ? [] : [{ ...definition, from: isWithdrawn ? startedAt : from, to: startedAt }];
     // In a pause, a rollback gives a withdrawn pattern its times back, and the next correction withdraws them again.
     const earlier = former.map((one, at) => {
       if (pause === undefined) return one;
@@ -79,6 +78,14 @@ export class PatternHistory {
       if (time !== undefined) return { time, gapMs: (timetable?.after(time) ?? Number.POSITIVE_INFINITY) - time };
     }
     return undefined;
+  }
+
+  /** Returns whether the own pattern counts in place of the stored one, for a period in which the own one has missed a time. */
+  #displaces(stored: Pattern, period: Pick<Period, 'from' | 'to'>, isReturn: boolean): boolean {
+    const missed = firstIn({ ...period, timetable: this.#timetable }, period.from);
+    const other = this.#timetable.withPattern(stored);
+    if (missed === undefined || other === undefined) return false;
+    return other.isDenserThan(this.#timetable, missed) || (isReturn && !this.#timetable.isDenserThan(other, missed));
   }
 
   get #periods(): Period[] {

@@ -316,10 +316,14 @@ class Queues {
     return keys;
   }
 
-  async #keysIn(targets: readonly KeyRange[], revision: bigint, ids: readonly bigint[] = []): Promise<string[]> {
+  /** @param ids - all leases, if the user may list them */
+  async #keysIn(targets: readonly KeyRange[], revision: bigint, ids: readonly bigint[] | undefined): Promise<string[]> {
+    this.#leases = ids && new Set(ids);
     // etcd 3.7 may leave out the lease together with the value. The ids that servers and clients choose are long.
-    const shortIds = new Set(ids.filter((id) => id < 2 ** 32).map((id) => id.toString(16)));
-    const endsWithId = (key: string): boolean => /\/[\da-f]{9,16}$/.test(key) || shortIds.has(key.slice(key.lastIndexOf('/') + 1));
+    const endsWithId = (key: string): boolean => {
+      const [, digits] = /\/([\da-f]{1,16})$/.exec(key) ?? [];
+      return digits !== undefined && (this.#leases?.has(BigInt(`0x${digits}`)) ?? digits.length > 8);
+    };
     const keys: string[] = [];
     for (const target of targets) {
       for await (const kv of this.#client.scan(target, { ...this.#options, revision, keysOnly: true }))

@@ -42,8 +42,8 @@ export function audienceOf(flag: FlagDefinition, rules: readonly FlagRule[], sta
 }
 
 /**
- * Puts the value of a plain flag into its sentence, in place of the name of its only variant. The value may be secret, so a sentence for
- * people gets it from a definition whose secrets are hidden.
+ * Puts the value of a plain flag into its sentence, in place of the name of its only variant. The value may be secret, so `withoutSecrets`
+ * masks it again if it masks the definition.
  */
 export function withPlainValue(audience: string, flag: FlagDefinition | null): string {
   if (flag?.defaultVariant !== 'fixed' || JSON.stringify(flag.targeting ?? {}) !== '{}') return audience;

@@ -4,7 +4,7 @@ import type { Problem } from '../../core/listings/listing.ts';
 import type { FlagContext, FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagSet } from '../evaluation/flag-set.ts';
 import type { FlagLayout } from '../layout.ts';
-import { audienceOf, invalidAudience, withTexts } from './audience.ts';
+import { audienceOf, invalidAudience, withPlainValue, withTexts } from './audience.ts';
 import { contentOf } from './flag-editor.ts';
 import { asKilled, type FlagFile, toFlagFile } from './flag-file.ts';
 import { type FlagRule, rulesOf } from './flag-rules.ts';
@@ -106,7 +106,8 @@ function explained(key: StoredKey, definition: FlagDefinition, state: FlagInfo['
   const known = knownRules.get(key);
   if (known?.state === state) return known;
   const rules = withTexts(rulesOf(definition));
-  const made = { rules, state, audience: audienceOf(definition, rules, state === 'killed' || state === 'disabled' ? state : undefined) };
+  const sentence = audienceOf(definition, rules, state === 'killed' || state === 'disabled' ? state : undefined);
+  const made = { rules, state, audience: withPlainValue(sentence, definition) };
   knownRules.set(key, made);
   return made;
 }

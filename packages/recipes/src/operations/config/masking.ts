@@ -1,6 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
 import { beforePassword, looksSecret } from '../../config/storage/secrets.ts';
-import { withPlainValue } from '../../flags/editing/audience.ts';
 
 const mask = '(secret)';
 const urlPassword = new RegExp(String.raw`(${beforePassword})\S{1,1024}@`, 'g');
@@ -10,8 +9,7 @@ const dataFields = new Set(['value', 'metadata', 'variants']);
 const nameField = /^(names?|ids?|keys?|subject|path|project|service|command|lock|participant|prefix|blockedBy)$/;
 
 /**
- * Returns a result of the operations for display: each text that the list of keys would hide as a secret is replaced. The `audience` of
- * a plain flag then names its value.
+ * Returns a result of the operations for display: each text that the list of keys would hide as a secret is replaced.
  *
  * @example
  * ```ts
@@ -40,15 +38,22 @@ function inResult(part: unknown, field: string, owner: readonly string[]): unkno
     return [inner, isData ? inData(one, inner === 'metadata' ? [] : own) : inResult(one, inner, own)];
   });
   const shown = Object.fromEntries(entries);
-  if (definition !== undefined && typeof shown.audience === 'string') shown.audience = withPlainValue(shown.audience, shown.definition);
+  // The sentence of a plain flag quotes the beginning of its value.
+  if (typeof shown.audience === 'string' && !isDeepStrictEqual(plainValueIn(shown.definition), plainValueIn(definition)))
+    shown.audience = `${Object(part).audience}`.replace(/^(Everyone gets .*?; after that, )?.*(?= for everyone\.$)/s, `$1"${mask}"`);
   if (old === undefined) return shown;
   return { ...shown, ...summariesOf(part, !isDeepStrictEqual([shown.old, shown.value], [old, value])) };
 }
 
+function plainValueIn(definition: unknown): unknown {
+  const { variants } = Object(definition);
+  return typeof variants === 'object' ? variants?.fixed : variants;
+}
+
 /** Returns the summaries of an edit. They quote the beginning of its values, which may be too short to be recognised as a secret. */
 function summariesOf(edit: object, isSecret: boolean): object {
-  const summaries = Object.entries(edit).filter(([field]) => field === 'summary' || field === 'undoSummary');
-  return Object.fromEntries(summaries.map(([field, text]) => [field, isSecret ? mask : text]));
+  const summaries = Object.entries(edit).filter(([field]) => /^(summary|undoSummary|audience|oldAudience)$/.test(field));
+  return Object.fromEntries(summaries.map(([field, text]) => [field, isSecret ? mask : /udience$/.test(field) ? inText(`${text}`) : text]));
 }
 
 function inData(value: unknown, path: readonly string[]): unknown {

@@ -67,10 +67,10 @@ test('writes, warns and prunes nothing if nobody declares anything', async () =>
   expect(await names()).toEqual(['fresh', 'old']);
 });
 
-test('prunes a project that only browsers read, and still finds a misspelt name there', async () => {
+test('prunes a project that only browsers read, but not beside a misspelt name', async () => {
   const { load, names } = await setUp();
   await load('flags: { old: true }');
-  await expect(load('undeclared: [banner]\nflags: { baner: a }', { prune: true })).rejects.toThrow('baner: no application declares it');
+  expect(await load('undeclared: [banner]\nflags: { baner: a }', { prune: true })).toMatchObject({ isPruneSkipped: true });
   expect(await load('undeclared: [banner]\nflags: { banner: a }', { prune: true })).not.toHaveProperty('warnings');
   expect(await names()).toEqual(['banner']);
 });

@@ -60,6 +60,8 @@ const lateReportMs = 5_000;
 const pollMs = 250;
 /** Number of flags or applications that a message names. */
 const namedMax = 10;
+/** Number of new names that are compared with the declared ones. Each comparison passes all of those. */
+const hintsMax = 50;
 /** Older versions of YAML, and settings with a schema, read these words as booleans. */
 const booleanWords = new Map(Object.entries({ on: true, yes: true, off: false, no: false }));
 
@@ -92,13 +94,12 @@ export class ImportCheck {
     if (wait !== true) return { warnings, mayPrune: true };
     const exempt = exemptIn(this.#file);
     const declared = await this.#awaitReports(exempt);
-    // A file that lists its flags as undeclared needs no report, as for a project that only browsers read.
-    if (declared.size + exempt.size === 0) {
+    if (this.#isUnattended(declared, exempt)) {
       // A review shows the deletions that will follow the deploy.
       const mayPrune = allowNew === true;
       const effect = prune && !mayPrune ? ', and nothing is pruned until one does' : '';
       const cause = `no application declares the flags of ${this.#project}, so the file was not checked${effect}`;
-      return { warnings: [...warnings, `${cause}: run the service with the options defaults and report`], mayPrune };
+      return { warnings: [...warnings, `${cause}: start the service with the options defaults and report`], mayPrune };
     }
     const faults = this.#faults(declared, exempt);
     if (faults.length > 0 && force !== true) throw await this.#refusal(faults);
@@ -118,13 +119,19 @@ export class ImportCheck {
         throw new ConclaveError({ code: 'permission-denied', message, outcome: 'not-applied', cause });
       });
       const [declared = new Map()] = reportsIn(kvs, []).values();
-      const isStopped = declared.size + exempt.size === 0 ? prune && !allowNew : !force && this.#faults(declared, exempt).length > 0;
+      const isStopped = this.#isUnattended(declared, exempt) ? prune && !allowNew : !force && this.#faults(declared, exempt).length > 0;
       if (!isStopped || runtime.monotonic() >= due) return declared;
     }
   }
 
+  /** A file that lists all its flags as undeclared needs no report, as for a project that only browsers read. */
+  #isUnattended(declared: Declared, exempt: ReadonlySet<string>): boolean {
+    return declared.size === 0 && (exempt.size === 0 || [...this.#flags.keys()].some((name) => !exempt.has(name)));
+  }
+
   #faults(declared: Declared, exempt: ReadonlySet<string>): Finding[] {
-    const everyUse = [...declared.values()].flat();
+    // Reports that have none of the file's flags may be those of retired applications.
+    const strangers = [...this.#flags.keys()].some((name) => declared.has(name)) ? [] : [...declared.values()].flat();
     return [...this.#flags].flatMap(([name, flag]): Finding | [] => {
       const uses = declared.get(name);
       const type = typeOfFlag(flag);
@@ -132,7 +139,7 @@ export class ImportCheck {
         if (this.#options.allowNew === true || exempt.has(name)) return [];
         const reason = (): string =>
           `no application declares it${hintFor(name, declared)}: correct the name, or add it to the list "undeclared" of the file`;
-        return { name, reason, uses: everyUse };
+        return { name, reason, uses: strangers };
       }
       if (type === undefined || uses.some((use) => use.type === type)) return [];
       return { name, reason: () => `its type is ${type}, but ${declarers(uses)}: ${remedyFor(flag, uses)}`, uses };
@@ -142,12 +149,14 @@ export class ImportCheck {
   /** Returns the flags on whose type the applications disagree, and new names that resemble a declared one which the file lacks. */
   #doubts(declared: Declared, exempt: ReadonlySet<string>): Finding[] {
     const absent = new Map([...declared].filter(([name]) => !this.#flags.has(name)));
+    let hints = 0;
     return [...this.#flags].flatMap(([name, flag]): Finding | [] => {
       const uses = declared.get(name) ?? [];
       const others = uses.filter(({ type }) => type !== typeOfFlag(flag));
       if (others.length > 0 && others.length < uses.length)
         return { name, reason: () => `${declarers(others)}, and gets its default: give the new type a new name`, uses };
-      const hint = uses.length === 0 && this.#options.allowNew === true && !exempt.has(name) ? hintFor(name, absent) : '';
+      const hint =
+        uses.length === 0 && this.#options.allowNew === true && !exempt.has(name) && hints++ < hintsMax ? hintFor(name, absent) : '';
       return hint === '' ? [] : { name, reason: () => `no application declares it yet${hint}`, uses };
     });
   }
@@ -171,7 +180,7 @@ export class ImportCheck {
     const deletions = applications.map(
       (application) => `if ${application} is retired, run "conclave del ${reports}${namePart(application)}"`,
     );
-    const outlasting = deletions.length === 0 ? '' : `. A report outlasts its application: ${deletions.join('; ')}`;
+    const outlasting = deletions.length === 0 ? '' : `. A report outlasts its application, so only ${deletions.join('; ')}`;
     const sentences = await this.#sentences(faults);
     return new ConclaveError({
       code: 'invalid-value',
