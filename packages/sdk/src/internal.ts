@@ -14,7 +14,6 @@ export {
   within,
 } from '@conclave/wire';
 export { decodeText, isLoopback, textEncodingOf, withoutPasswords } from '@conclave/wire/internal/text';
-export { withOutcome } from './errors/conclave-error.ts';
 export { withCaller } from './errors/with-caller.ts';
 export { PolicyView } from './policy/policy-view.ts';
 export { LiveValue } from './rx/live-value.ts';

@@ -139,7 +139,8 @@ export async function undoChange(change: Change, cli: Context): Promise<void> {
 async function importBefore(change: Change, cli: Context): Promise<Change | undefined> {
   const { kind, subject, revision, by, reason } = change;
   const isImport = ({ action, undoes }: Change): boolean => action === 'import' && undoes === null;
-  if (!isImport(change)) return undefined;
+  // Only a common reason shows that two imports belong to one run of a pipeline.
+  if (!isImport(change) || !reason) return undefined;
   const { changes } = await (await cli.operations()).changes.list({ kind, subject, before: revision, limit: 1, ...cli.request });
   return changes.find((one) => isImport(one) && one.by === by && one.reason === reason);
 }

@@ -14,10 +14,10 @@ import {
   txn,
   type View,
 } from '@conclave/sdk';
-import { onAbort, withCaller, withOutcome } from '@conclave/sdk/internal';
+import { onAbort, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { beforeClose, quietAtClose } from '../core/closing.ts';
-import { invalidArgument, recipeError } from '../core/errors.ts';
+import { invalidArgument, recipeError, wrapWithOutcome } from '../core/errors.ts';
 import { processIn, processOf } from '../core/identity.ts';
 import { aBoolean, callRules, callTimeoutMs, OptionTable, requestOf, required, shared, wholeNumber } from '../core/options.ts';
 import { ResilientView } from '../core/resilient-view.ts';
@@ -340,7 +340,7 @@ class StoredLatch implements Latch {
       if (!succeeded) throw this.#removed();
     } catch (cause) {
       // The last attempt says nothing about the earlier ones.
-      throw isDoubtful ? withOutcome(cause, 'unknown') : cause;
+      throw isDoubtful ? wrapWithOutcome(cause, 'unknown') : cause;
     }
   }
 

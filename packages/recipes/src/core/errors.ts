@@ -1,5 +1,4 @@
 import { ConclaveError, isConclaveError, type Outcome } from '@conclave/sdk';
-import { withOutcome } from '@conclave/sdk/internal';
 
 /** Error codes that this package adds to those of the SDK. Later releases may add codes. */
 export type RecipeErrorCode =
@@ -36,9 +35,15 @@ export function recipeError(
   return new ConclaveError(cause === undefined ? { code, message, outcome } : { code, message, outcome, cause });
 }
 
+/** Wraps the error of a request in one with the outcome of the whole call. `isRetryable` judges it by its cause. */
+export function wrapWithOutcome(cause: unknown, outcome: Outcome): unknown {
+  if (!isConclaveError(cause) || cause.outcome === outcome) return cause;
+  return new ConclaveError({ code: cause.code, message: cause.message, outcome, details: cause.details, grpcCode: cause.grpcCode, cause });
+}
+
 /** Returns the error of a call whose body has begun. The body may have had effects, so the call is never `not-applied`. */
 export function afterBodyBegan(error: unknown): unknown {
-  return isConclaveError(error) && error.outcome === 'not-applied' ? withOutcome(error, 'unknown') : error;
+  return isConclaveError(error) && error.outcome === 'not-applied' ? wrapWithOutcome(error, 'unknown') : error;
 }
 
 export function invalidArgument(message: string): ConclaveError {

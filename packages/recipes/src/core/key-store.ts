@@ -15,7 +15,7 @@ import {
   type Target,
   txn,
 } from '@conclave/sdk';
-import { withOutcome } from '@conclave/sdk/internal';
+import { wrapWithOutcome } from './errors.ts';
 
 export type StoredKey = Pick<KeyValue, 'key' | 'value' | 'modRevision'>;
 export type Targets = readonly Target[];
@@ -94,7 +94,7 @@ export function etcdStore(client: Namespace): KeyStore {
       try {
         return await retry(client, options, send, (error) => repeats < repeatsMax && isLost(error));
       } catch (error) {
-        throw repeats > 0 ? withOutcome(error, 'unknown') : error;
+        throw repeats > 0 ? wrapWithOutcome(error, 'unknown') : error;
       }
     },
   };

@@ -1,6 +1,6 @@
 import { ConclaveError, key, type Namespace, put, type RequestOptions } from '@conclave/sdk';
-import { randomId, waitUntil, withOutcome } from '@conclave/sdk/internal';
-import { recipeError } from '../core/errors.ts';
+import { randomId, waitUntil } from '@conclave/sdk/internal';
+import { recipeError, wrapWithOutcome } from '../core/errors.ts';
 import { afterConflict } from '../core/time.ts';
 import { counterKey, valueIn, valueMax } from './layout.ts';
 
@@ -97,7 +97,7 @@ class Adder {
       return succeeded;
     } catch (error) {
       // The outcome of a failed read says nothing about the addition.
-      for (const addition of concerned) addition.reject(addition.isSent ? error : withOutcome(error, 'not-applied'));
+      for (const addition of concerned) addition.reject(addition.isSent ? error : wrapWithOutcome(error, 'not-applied'));
       return true;
     }
   }

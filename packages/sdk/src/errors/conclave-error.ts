@@ -196,12 +196,7 @@ export function invalidArgument(message: string): ConclaveError<'invalid-argumen
   return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied' });
 }
 
-/**
- * Returns the same error with another outcome, for when more is known about the effect than the failed call could tell. Returns other
- * errors than a {@link ConclaveError} unchanged.
- */
-export function withOutcome<Thrown>(error: Thrown, outcome: Outcome): Thrown | ConclaveError {
-  if (!isConclaveError(error) || error.outcome === outcome) return error;
-  const { code, message, details, grpcCode, cause, stack } = error;
-  return Object.assign(new ConclaveError({ code, message, outcome, details, grpcCode, cause }), { stack });
+/** Returns the same error with another outcome, for when more is known about the effect than the failed call could tell. */
+export function withOutcome({ code, message, details, grpcCode, cause }: ConclaveError, outcome: Outcome): ConclaveError {
+  return new ConclaveError({ code, message, outcome, details, grpcCode, cause });
 }

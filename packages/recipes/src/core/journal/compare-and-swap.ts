@@ -1,5 +1,6 @@
 import { ConclaveError, isConclaveError, type RequestOptions } from '@conclave/sdk';
-import { withCaller, withOutcome } from '@conclave/sdk/internal';
+import { withCaller } from '@conclave/sdk/internal';
+import { wrapWithOutcome } from '../errors.ts';
 import type { KeyStore, Snapshot, Targets, Writes } from '../key-store.ts';
 import { entriesFrom, journalRoot, journalWrites, type Recording, surplusOf } from './journal.ts';
 
@@ -96,7 +97,7 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
       return revision;
     }
   } catch (error) {
-    throw withCaller(copiedKey === undefined ? error : withOutcome(error, 'unknown'));
+    throw withCaller(copiedKey === undefined ? error : wrapWithOutcome(error, 'unknown'));
   }
   if (copiedKey !== undefined) throw unconfirmed(subject);
   const message = `other processes kept changing ${subject}: nothing was written`;
