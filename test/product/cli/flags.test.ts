@@ -32,7 +32,7 @@ test('lists the applications that declare a flag, and where the code and the sto
 test('the preview of an import shows both values and sentences, and deletions', async () => {
   await run('flags import shop -', 'flags: { size: 20, dark: { rollout: { users: [ada] } }, old: blue }');
   const { stdout } = await run('flags import shop - --prune --dry-run', 'flags: { size: 30, dark: true }');
-  expect(stdout).toMatch(/size: .*\n +Before .*"fixed":20.*\n +After .*"fixed":30/);
+  expect(stdout).toMatch(/size: 20 → 30\n +Before +20 for everyone.*\n +After +30 for everyone/);
   expect(stdout).toMatch(/dark: .*\n +Before +On for the user "ada".*\n +After +On for everyone/);
   expect(stdout).toMatch(/old: removed.*\n +Before .*"blue"/);
 });
