@@ -10,12 +10,17 @@ interface Held {
   next: Held | undefined;
 }
 
+interface Updatable {
+  update(): void;
+}
+
 /** Holds the events of a paused watch, for all its subscriptions, and delivers them in the order in which they have arrived. */
 export class PauseBuffer {
   readonly host: CallHost;
   /** Ends all subscriptions. */
   readonly signal: AbortSignal | undefined;
-  readonly #outlets = new Set<{ update(): void }>();
+  /** Most watches have one subscription, and there may be many watches, so the set is created only for a second one. */
+  #outlets: Updatable | Set<Updatable> | undefined;
   /** It is `resuming` from `resume` until the held events are delivered. */
   #state: 'flowing' | 'paused' | 'resuming' = 'flowing';
   #oldest: Held | undefined;
@@ -43,12 +48,16 @@ export class PauseBuffer {
     this.#flush();
   }
 
-  add(outlet: { update(): void }): void {
-    this.#outlets.add(outlet);
+  add(outlet: Updatable): void {
+    const known = this.#outlets;
+    this.#outlets = known === undefined ? outlet : (known instanceof Set ? known : new Set([known])).add(outlet);
   }
 
-  delete(outlet: { update(): void }): void {
-    if (!this.#outlets.delete(outlet) || this.#outlets.size > 0) return;
+  delete(outlet: Updatable): void {
+    const known = this.#outlets;
+    const wasLast = known instanceof Set ? known.delete(outlet) && known.size === 0 : known === outlet;
+    if (!wasLast) return;
+    this.#outlets = undefined;
     this.#oldest = undefined;
     this.#newest = undefined;
   }
@@ -92,7 +101,9 @@ export class PauseBuffer {
 
   #enter(state: 'flowing' | 'paused'): void {
     this.#state = state;
-    for (const outlet of this.#outlets) outlet.update();
+    const known = this.#outlets;
+    if (known instanceof Set) for (const outlet of known) outlet.update();
+    else known?.update();
   }
 }
 
