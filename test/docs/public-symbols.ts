@@ -40,6 +40,7 @@ export function entryPointsOf(folder: string): readonly EntryPoint[] {
 
 /** Types that users implement or pass on, but never call. They need no example. */
 const implementedByUsers: ReadonlySet<string> = new Set([
+  'Policy',
   'FeedHost',
   'FeedSink',
   'FeedSource',
