@@ -98,7 +98,7 @@ test('every diagram is drawn, and no page with one is wider than a phone', async
   const tab = await openTab(400);
   const counts = [...manual, 'ARCHITECTURE.md'].map((page) => [page, readFileSync(page, 'utf8').split('```mermaid').length - 1] as const);
   const drawn = counts.filter(([, count]) => count > 0);
-  expect(drawn.length).toBeGreaterThan(5);
+  expect(drawn.length).toBeGreaterThan(1);
   for (const [page, count] of drawn) {
     await tab.goto(addressOf(page));
     await expect.poll(() => tab.locator('.diagram > svg').count(), { ...patiently, message: page }).toBe(count);

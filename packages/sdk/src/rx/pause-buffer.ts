@@ -50,12 +50,12 @@ export class PauseBuffer {
 
   add(outlet: Updatable): void {
     const known = this.#outlets;
-    this.#outlets = known === undefined ? outlet : (known instanceof Set ? known : new Set([known])).add(outlet);
+    this.#outlets = known === undefined ? outlet : ('size' in known ? known : new Set([known])).add(outlet);
   }
 
   delete(outlet: Updatable): void {
     const known = this.#outlets;
-    const wasLast = known instanceof Set ? known.delete(outlet) && known.size === 0 : known === outlet;
+    const wasLast = known !== undefined && 'size' in known ? known.delete(outlet) && known.size === 0 : known === outlet;
     if (!wasLast) return;
     this.#outlets = undefined;
     this.#oldest = undefined;
@@ -102,7 +102,7 @@ export class PauseBuffer {
   #enter(state: 'flowing' | 'paused'): void {
     this.#state = state;
     const known = this.#outlets;
-    if (known instanceof Set) for (const outlet of known) outlet.update();
+    if (known !== undefined && 'size' in known) for (const outlet of known) outlet.update();
     else known?.update();
   }
 }
