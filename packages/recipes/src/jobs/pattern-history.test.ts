@@ -37,6 +37,15 @@ describe.each([undefined, 'last', 'all'] as const)('with missed: %s', (missed) =
     expect(f.warnings).toEqual([]);
   });
 
+  test('a sparser pattern does not apply to the past if the old one has missed no time', async () => {
+    await using f = await fleet(missed);
+    await f.join(0.5, '*/3');
+    await f.join(4.5, '4');
+    await f.advanceTo(4.8);
+    expect(f.ran).toEqual([3]);
+    expect(f.warnings).toEqual([]);
+  });
+
   test('a new time zone does not apply to the past', async () => {
     await using f = await fleet(missed);
     await f.live(0.5, 1.5, '1,32');
@@ -190,6 +199,7 @@ test.each<[rule: string, steps: string, ran: number[]]>([
   ['3: a sparser pattern is not counted by the new one', '0.5 */4; 0.6 stop; 9.5 *', [4, 8]],
   ['4: a withdrawn canary does not take a missed time', '0.5 3; 1 45; 1.3 drop; 1.4 stop; 4.5 3', [3]],
   ['4: a parked job makes up nothing when it returns', '0.5 *; 1.1 stop; 1.2 59; 1.3 stop; 9.5 *', [1]],
+  ['4: a job that was parked at a past date makes up nothing', '0.5 *; 1.1 stop; 1.2 past; 1.3 stop; 9.5 *', [1]],
   ['4: a return that has missed no time keeps the times of the other', '0.5 30; 0.6 stop; 1.5 2; 1.6 stop; 2.5 30', [2]],
   ['3: a time before the denser pattern does not count', '0.5 50; 0.6 stop; 5.5 *; 5.6 stop; 9.5 3', [6, 7, 8, 9]],
   ['4: a pattern that has run is not dropped by a return', '0.5 3; 0.6 stop; 0.7 1,4; 1.5 stop; 4.5 3', [1, 4]],
@@ -206,7 +216,7 @@ test.each<[rule: string, steps: string, ran: number[]]>([
     if (action === 'stop') await running.shift()?.crashAt(at);
     else if (action === 'drop') await running.pop()?.crashAt(at);
     else if (action === 'pause' || action === 'resume') await f.c.run(running.at(-1)!.job[action]());
-    else running.push(await f.join(at, action));
+    else running.push(await f.join(at, action === 'past' ? new Date(start) : action));
   }
   await f.advanceTo(at + 0.3);
   expect(f.ran).toEqual(ran);

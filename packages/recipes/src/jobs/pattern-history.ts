@@ -84,8 +84,9 @@ export class PatternHistory {
   #displaces(stored: Pattern, period: Pick<Period, 'from' | 'to'>, isReturn: boolean): boolean {
     const missed = firstIn({ ...period, timetable: this.#timetable }, period.from);
     const other = this.#timetable.withPattern(stored);
-    if (missed === undefined || other === undefined) return false;
-    return other.isDenserThan(this.#timetable, missed) || (isReturn && !this.#timetable.isDenserThan(other, missed));
+    if (missed === undefined || other?.after(missed) === undefined) return false;
+    if (isReturn) return !this.#timetable.isDenserThan(other, missed);
+    return firstIn({ ...period, timetable: other }, period.from) !== undefined && other.isDenserThan(this.#timetable, missed);
   }
 
   get #periods(): Period[] {
