@@ -91,7 +91,7 @@ async function appearsUnder(
   for (const pauseMs of lookUpPausesMs) {
     const { deadlineMs = Number.POSITIVE_INFINITY, signal } = rest();
     if (pauseMs >= deadlineMs) break;
-    await pause(client, pauseMs, signal);
+    await pause(client.lease.engine ?? client, pauseMs, signal);
     // The caller gets the error of the write, which says more than that of the read.
     const found = await client.list(key, rest()).catch(() => undefined);
     if (found?.count !== 0) return found?.kvs[0]?.lease === lease.id;
