@@ -118,9 +118,9 @@ export const defrag: Command<{ members: string[] }> = {
   options: confirmOptions,
   complete: (_, cli) => completeMember([], cli),
   async run({ members: given }, cli) {
-    const { members } = await readMembers(cli);
+    const { members, error } = await readMembers(cli);
     // Behind etcd's gRPC proxy, the only known member is the one that has answered.
-    if (given.length === 0 && members.every(({ name, peerUrls }) => name === '' && peerUrls.length === 0))
+    if (given.length === 0 && error === null && members.every(({ name, peerUrls }) => name === '' && peerUrls.length === 0))
       throw new Failure('unavailable', `the store at ${cli.address} does not name its members: connect to a member instead of a proxy`);
     const chosen =
       given.length === 0 ? members.filter(({ role }) => role !== 'learner') : [...new Set(given.map((one) => findMember(members, one)))];

@@ -1,7 +1,7 @@
 // Tests of the status and the doctor that need the metrics of a real member.
 import { once } from 'node:events';
 import { type AddressInfo, createServer, connect as dial, type Socket } from 'node:net';
-import { operations } from '@conclave/recipes/operations';
+import { type ClusterStatus, operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { type ServerOptions, startServer } from '@conclave/server';
 import { etcdBinary, eventually, freePort, launchEtcd } from '@conclave/testkit';
@@ -45,6 +45,28 @@ async function clientAt(address: string) {
   return client;
 }
 
+/** Runs a command with `--dry-run` on a real member, and lets it see a changed status. */
+async function dryRun(words: readonly string[], change: (status: ClusterStatus) => Partial<ClusterStatus>) {
+  const address = await proxied((_, pass) => pass());
+  await using client = await clientAt(address);
+  const { cluster } = operations(client);
+  const status = await cluster.status(patient);
+  const spy = vi.spyOn(Object.getPrototypeOf(cluster), 'status').mockResolvedValue({ ...status, ...change(status) });
+  onTestFinished(() => spy.mockRestore());
+  return await inProcess([...words, '--dry-run', '--url', address]).ended;
+}
+
+test.for([
+  ['refuses a proxy that names no member', null, /instead of a proxy/],
+  ['takes the members that answer if their list cannot be read', 'the members could not be listed: timed out', /This defragments/],
+] as const)('"defrag" %s', async ([, error, expected]) => {
+  const { stdout, stderr } = await dryRun(['defrag'], ({ members }) => ({
+    error,
+    members: members.map((member) => ({ ...member, name: '', peerUrls: [] })),
+  }));
+  expect(stdout + stderr).toMatch(expected);
+});
+
 test("a store is healthy behind a proxy that lists only itself, as etcd's does", async () => {
   await using client = await clientAt(await proxied((_, pass) => pass()));
   client.cluster.members = async () => [{ id: 0n, name: 'proxy', peerUrls: [], clientUrls: [], isLearner: false }];
@@ -56,6 +78,14 @@ describe('the metrics of a member', () => {
     const address = await proxied(() => undefined, { advertise: ['http://127.0.0.1:1'] });
     const words = ['members', 'add', 'm2', 'http://127.0.0.1:1', '--dry-run', '--timeout', '5s', '--url', address];
     expect((await inProcess(words).ended).stderr).toMatch(/nothing was changed: timed out/);
+  });
+
+  test('do not stop "members add" if those of another member show that it is etcd', async () => {
+    const { stdout, stderr } = await dryRun(['members', 'add', 'm2', 'http://127.0.0.1:1'], ({ members }) => ({
+      members: members.map((member) => ({ ...member, release: null })),
+      problems: [{ code: 'timed-out', key: '', message: 'timed out waiting for the metrics of m3:2379' }],
+    }));
+    expect(stdout + stderr).toContain('This adds m2');
   });
 
   test.for([
