@@ -2,8 +2,8 @@
 // repeat. Exits with 1 unless both level off. Needs Linux.
 //
 //   --rate 200          locks a second
-//   --retention 60      minutes of history. The store then has one to two times as much
-//   --minutes 270       length of the run. Default: 4.5 times the retention, because the first peak comes after twice the retention
+//   --retention 60      minutes of history. The store then has up to a tenth more
+//   --minutes 270       length of the run. Default: 4.5 times the retention, so that it has several defragmentations
 import { randomUUID } from 'node:crypto';
 import { readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';

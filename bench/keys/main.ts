@@ -6,7 +6,7 @@
 //   --subjects ours,etcd       of ours, before, etcd
 //   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000), leases (three members, 1,000)
 //   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, locks, replace, memory, rest, start, embedded,
-//                              expiring (500 keys a second that expire after 200 s)
+//                              expiring (500 keys a second that expire after 200 s; ∞ is a lock that was not free 30 s after its TTL)
 //   --scale 0.05               multiplies the numbers of keys and puts; the puts then no longer fill whole cycles
 //   --rounds 7 --ms 1000       number and length of the short turns: gets, locks, replace. Ranges take 3, warm-ups 4, `paced` 15, `rest` 60
 //   --passes 1                 number of the long turns: puts, paced, compaction, compacting, start
