@@ -6,7 +6,7 @@ import { describe, expect, test } from 'vitest';
 import { pagesIn } from '../markdown.ts';
 import { compilerErrors, writeProject } from './example-project.ts';
 import { expectations } from './expectations.ts';
-import { commentsOf, continuesGuide, programsOf } from './programs.ts';
+import { commentsOf, programsOf } from './programs.ts';
 import { checkFirstExample, checkPrograms, type Expectation } from './runner.ts';
 
 const readmes = pagesIn('packages').filter((page) => /^packages\/[^/]+\/README\.md$/.test(page));
@@ -16,7 +16,7 @@ const partsOf = (page: string): readonly string[] =>
   Object.keys(expectations).some((key) => key.startsWith(`${page}#`))
     ? [...sectionsOf(page).keys()].map((anchor) => `${page}#${anchor}`).filter((part) => blocksOf(part).length > 0)
     : [page];
-const pages = pagesWithExamples.filter((page) => !continuesGuide(page)).flatMap(partsOf);
+const pages = pagesWithExamples.flatMap(partsOf);
 
 const expectationsOf = (page: string): readonly Expectation[] => [expectations[page] ?? {}].flat();
 

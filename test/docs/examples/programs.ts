@@ -1,5 +1,4 @@
 // Joins the code blocks of a page into programs, by the rules in CONTRIBUTING.md.
-import { existsSync, readFileSync } from 'node:fs';
 import { blocksOf, readPage } from '@conclave/testkit';
 
 export interface ProgramOptions {
@@ -16,15 +15,6 @@ export interface ProgramOptions {
 const importPattern = /^ *import [^;]*';.*\n/gm;
 const closingLines = /(?<=\n)(await \w+\.close\(\);.*\n)+$/;
 
-/** Returns true for a reference page whose "examples use the variables" from its "guide", as one sentence says. */
-export function continuesGuide(page: string): boolean {
-  return (
-    page.startsWith('docs/reference/') &&
-    existsSync(page) &&
-    /examples\s+use\s+the\s+variables\s[^.]*guide/.test(readFileSync(page, 'utf8'))
-  );
-}
-
 /** Returns true if the page says that its first example does not exit by itself. */
 export function keepsRunning(page: string): boolean {
   return /later\s+examples\s+continue\s+it/.test(readPage(page));
@@ -32,10 +22,8 @@ export function keepsRunning(page: string): boolean {
 
 /** Returns the programs of a page, without its first example if no block continues that. */
 export function programsOf(page: string, options: ProgramOptions = {}): readonly string[] {
-  const reference = page.replace('docs/guides/', 'docs/reference/');
-  const pages = reference !== page && continuesGuide(reference) ? [page, reference] : [page];
   const groups: string[][] = [];
-  for (const block of pages.flatMap((one) => blocksOf(one, options.languages))) {
+  for (const block of blocksOf(page, options.languages)) {
     const group = groups.at(-1);
     if (group === undefined || (importsConnect(block) && group.some(importsConnect))) groups.push([block]);
     else group.push(block);
