@@ -3,7 +3,7 @@
 //
 //   --rate 200          locks a second
 //   --retention 60      minutes of history. The store then has up to a tenth more
-//   --minutes 270       length of the run. Default: 4.5 times the retention, so that it has several defragmentations
+//   --minutes 270       length of the run. Default: 4.5 times the retention, so that slow growth shows
 import { randomUUID } from 'node:crypto';
 import { readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
