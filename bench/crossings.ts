@@ -6,30 +6,30 @@ import { type Client, connect, type StandardSchemaV1 } from '@conclave/sdk';
 import { type EtcdLine, freePort, launchCluster, type ProcessCluster } from '@conclave/testkit';
 
 const delayMs = 20;
-/** Upper limits of the means in virtual time. */
-const floors = {
-  'lock(), right after another': 4.3,
-  'lock(), every 15 s': 4.3,
-  'that lock with its release': 8.6,
-  'campaign()': 8.6,
-  'from a release to the next holder': 9.2,
-  'config() starts': 13,
-};
-/** Factor on the floors, for the time of real processes. */
-const allowance = 1.1;
+const rows = [
+  'lock(), right after another',
+  'lock(), every 15 s',
+  'that lock with its release',
+  'campaign()',
+  'from a release to the next holder',
+  'config() starts',
+] as const;
+/** Highest ratio to etcd. One more round trip would exceed it. The tests in test/sim/clients check the exact counts in virtual time. */
+const floor = 1.15;
 const schema: StandardSchemaV1<object> = { '~standard': { version: 1, vendor: 'conclave', validate: () => ({ value: {} }) } };
 
-type Row = keyof typeof floors;
+type Row = (typeof rows)[number];
 
-/** Prints the means on three members, beside those on etcd. Fails above a floor. */
+/** Prints the means on three members, beside those on etcd. Fails above the floor. */
 export async function benchCrossings(etcd: EtcdLine): Promise<object> {
   const ours = await count('conclave', etcd);
   const theirs = await count('etcd', etcd);
   console.log(`# mean crossings of ${delayMs} ms, conclave / etcd ${etcd}`);
-  for (const [row, floor] of Object.entries(floors)) {
-    const isMet = (ours[row] ?? Number.NaN) <= allowance * floor;
+  for (const row of rows) {
+    const ratio = (ours[row] ?? Number.NaN) / (theirs[row] ?? Number.NaN);
+    const isMet = ratio <= floor;
     if (!isMet) process.exitCode = 1;
-    const verdict = `floor ${(allowance * floor).toFixed(2)} ${isMet ? 'met' : 'MISSED'}`;
+    const verdict = `ratio ${ratio.toFixed(2)}, floor ${floor} ${isMet ? 'met' : 'MISSED'}`;
     console.log(`${row.padEnd(36)} ${ours[row]?.toFixed(2)} / ${theirs[row]?.toFixed(2)}, ${verdict}`);
   }
   return { ours, theirs };

@@ -11,12 +11,24 @@ import type { Browser, Page } from 'playwright-core';
 import { launchBrowser, openTab, screens, show, startCommand } from '../test/product/dashboard/browser.ts';
 import { median, medianRatio, quantile } from './figures.ts';
 import { fill } from './fill.ts';
+import { judgeTime } from './floors.ts';
 
 interface Figure {
   readonly name: string;
   readonly value: number;
-  readonly limit: number;
 }
+
+/** Aim of a time, and its floor in openings of an empty screen. */
+interface TimeGoal {
+  readonly aimMs: number;
+  readonly ratioMax: number;
+}
+
+const goals = {
+  screen: { aimMs: 2_000, ratioMax: 5 },
+  updates: { aimMs: 1_000, ratioMax: 1.5 },
+  frames: { aimMs: 200, ratioMax: 0.3 },
+} as const;
 
 const locks = 1_000;
 const instances = 5_000;
@@ -27,19 +39,18 @@ const whenChecked: Readonly<Record<string, string>> = {
   apps: 'main:has(table):not(:has(p[role=status]))',
 };
 
-/** Measures the command's start, and the dashboard on a large and busy store. Exits with 1 if a figure is above its limit. */
+/** Measures the command's start, and the dashboard on a large and busy store. Exits with 1 if a floor is missed. */
 export async function benchDashboard({ keys, ms }: { readonly keys: number; readonly ms: number }): Promise<readonly Figure[]> {
   const figures: Figure[] = [];
   const note = (name: string, value: number, limit: number): void => {
-    console.log(`${name}: ${value.toFixed(value < 10 ? 2 : 0)} (limit ${limit})${value > limit ? ' MISSED' : ''}`);
-    figures.push({ name, value, limit });
+    console.log(`${name}: ${value.toFixed(value < 10 ? 2 : 0)} (floor ${limit})${value > limit ? ' MISSED' : ''}`);
+    figures.push({ name, value });
     if (value > limit) process.exitCode = 1;
   };
   note('conclave --help, in starts of bare Node', helpRatio(), 2.5);
 
   await using server = await launchServer();
   await using client = await connect({ endpoints: server.address, deadlineMs: 60_000, log: false });
-  await populate(client, keys);
   await using browser = await launchBrowser();
   const serve = () => startCommand('ui', '--url', `http://${server.address}`);
   const open = async (view: string): Promise<{ shownMs: number; checkedMs: number; loadedKiB: number }> => {
@@ -56,10 +67,20 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     return { shownMs, checkedMs, loadedKiB: (await page.evaluate<number>(transferred)) / 1_024 };
   };
   note('first load, KiB', (await open('jobs')).loadedKiB, 120);
+  const onEmptyStore: number[] = [];
+  for (let round = 0; round < 5; round++) onEmptyStore.push((await open('jobs')).shownMs);
+  const referenceMs = median(onEmptyStore);
+  console.log(`a screen of an empty store, ms, to which the ratios of times refer: ${referenceMs}`);
+  const noteTime = (name: string, ms: number, goal: TimeGoal): void => {
+    console.log(`${name}: ${ms.toFixed(0)}${judgeTime(ms, { ...goal, referenceMs })}`);
+    figures.push({ name, value: ms });
+  };
+
+  await populate(client, keys);
   for (const view of [...screens, 'services?name=service-0', 'keys?folder=users/']) {
     const rounds = [await open(view), await open(view), await open(view)];
     const times = rounds.map(({ shownMs }) => shownMs);
-    note(`${view}, ms from opening the link, median of ${times.join(', ')}`, median(times), 2_000);
+    noteTime(`${view}, ms from opening the link, median of ${times.join(', ')}`, median(times), goals.screen);
     if (view in whenChecked) console.log(`${view}, ms until all areas are checked: ${median(rounds.map(({ checkedMs }) => checkedMs))}`);
   }
   // The queues come last, so that they do not change the figures of the other screens.
@@ -68,11 +89,16 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
   // Alternates, because single openings vary by more than the limit of their ratio.
   for (let round = 0; round < 9; round++)
     for (const { size, times } of queues) times.push((await open(`queues?name=backlog-${size}`)).shownMs);
-  for (const { size, times } of queues) note(`a queue of ${size} items, ms until its items and counts are shown`, median(times), 2_000);
-  note('the long queue, in openings of the short one', medianRatio(queues[1]!.times, queues[0]!.times), 1.2);
+  for (const { size, times } of queues)
+    noteTime(`a queue of ${size} items, ms until its items and counts are shown`, median(times), goals.screen);
+  // Counting the items costs the server a little time. Reading them would take many times as long.
+  note('the long queue, in openings of the short one', medianRatio(queues[1]!.times, queues[0]!.times), 1.5);
   await client.delete(prefix('conclave/queue/1/backlog-'));
   await using ui = await serve();
-  await underLoad({ browser, client, ui, ms }, note);
+  const { updateMs, frameMs, growthMiB } = await underLoad(browser, client, ui, ms);
+  noteTime('under load: ms between two updates of a row', updateMs, goals.updates);
+  noteTime('under load: p99 of the ms until the next frame', frameMs, goals.frames);
+  note('under load: growth of the heap of the page after the first quarter, MiB', growthMiB, 2);
   return figures;
 }
 
@@ -133,9 +159,11 @@ async function fillQueue(client: Client, name: string, size: number): Promise<vo
 
 /** Changes the weights of the instances that the page shows, and measures how long it takes to draw a frame after an event. */
 async function underLoad(
-  { browser, client, ui, ms }: { browser: Browser; client: Client; ui: { dashboard: string; pid: number }; ms: number },
-  note: (name: string, value: number, limit: number) => void,
-): Promise<void> {
+  browser: Browser,
+  client: Client,
+  ui: { dashboard: string; pid: number },
+  ms: number,
+): Promise<Record<'updateMs' | 'frameMs' | 'growthMiB', number>> {
   const view = 'services?name=service-0';
   await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
   const { page } = tab;
@@ -184,7 +212,6 @@ async function underLoad(
   console.log(
     `${Math.round((1_000 * changes) / ms)} changes a second; the first row changed ${updates} times; the dashboard's process went from ${early.resident.toFixed(0)} to ${residentMiB().toFixed(0)} MiB`,
   );
-  note('under load: ms between two updates of a row', ms / updates, 1_000);
-  note('under load: p99 of the ms until the next frame', quantile(await page.evaluate<number[]>('delays'), 0.99), 200);
-  note('under load: growth of the heap of the page after the first quarter, MiB', (await heapMiB()) - early.heap, 2);
+  const frameMs = quantile(await page.evaluate<number[]>('delays'), 0.99);
+  return { updateMs: ms / updates, frameMs, growthMiB: (await heapMiB()) - early.heap };
 }

@@ -4,6 +4,7 @@ import { fork } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import type { EtcdLine } from '@conclave/testkit';
 import { median } from './figures.ts';
+import { judgeTime } from './floors.ts';
 
 export const failoverOptions = {
   /** Selects faults by a part of their name. */
@@ -24,21 +25,33 @@ export interface Options {
 export interface Fault {
   readonly who: 'leader' | 'follower';
   readonly kind: 'killed' | 'frozen' | 'cut off' | 'disk hangs' | 'flushes in 1 s' | 'flushes in 2 s';
-  /** Upper limit of the longest `lock()` on our server. */
-  readonly floorMs: number;
+  /** Aim for the longest `lock()` on our server. */
+  readonly aimMs: number;
+  /** Floor for times above their aim, as a ratio to etcd. */
+  readonly ratioMax: number;
 }
 
+/** Floor where both servers wait for the same timeouts. Those of elections are random, and differ by up to a factor of two. */
+const likeEtcd = 1.5;
+/** Floor where our server acts on the fault, and etcd waits. */
+const aheadOfEtcd = 0.5;
+
 const faults: readonly Fault[] = [
-  { who: 'leader', kind: 'killed', floorMs: 300 },
-  { who: 'follower', kind: 'frozen', floorMs: 300 },
-  { who: 'follower', kind: 'cut off', floorMs: 1_500 },
-  { who: 'leader', kind: 'frozen', floorMs: 2_000 },
-  { who: 'leader', kind: 'cut off', floorMs: 3_000 },
+  { who: 'leader', kind: 'killed', aimMs: 300, ratioMax: aheadOfEtcd },
+  { who: 'follower', kind: 'frozen', aimMs: 300, ratioMax: likeEtcd },
+  { who: 'follower', kind: 'cut off', aimMs: 1_500, ratioMax: likeEtcd },
+  { who: 'leader', kind: 'frozen', aimMs: 2_000, ratioMax: likeEtcd },
+  { who: 'leader', kind: 'cut off', aimMs: 3_000, ratioMax: likeEtcd },
   ...(['leader', 'follower'] as const).flatMap((who) =>
-    (['disk hangs', 'flushes in 1 s', 'flushes in 2 s'] as const).map((kind) => ({ who, kind, floorMs: 1_500 })),
+    (['disk hangs', 'flushes in 1 s', 'flushes in 2 s'] as const).map((kind) => ({
+      who,
+      kind,
+      aimMs: 1_500,
+      ratioMax: who === 'leader' && kind !== 'disk hangs' ? aheadOfEtcd : likeEtcd,
+    })),
   ),
 ];
-const flagFloorMs = { conclave: 6_000, etcd: 12_000 };
+const flagAimMs = 6_000;
 
 export interface Round {
   /** Longest `lock()` of a free name, with its release. */
@@ -67,19 +80,19 @@ export async function benchFailover(options: Options): Promise<unknown> {
       results.push({ ...fault, ours, theirs });
     }
   };
-  // Other clusters on the same cores add about 0.2 s, so faults with a floor below a second run alone.
-  await work(waiting.filter(({ floorMs }) => floorMs < 1_000));
-  const rest = waiting.filter(({ floorMs }) => floorMs >= 1_000);
+  // Other clusters on the same cores add about 0.2 s, so faults with an aim below a second run alone.
+  await work(waiting.filter(({ aimMs }) => aimMs < 1_000));
+  const rest = waiting.filter(({ aimMs }) => aimMs >= 1_000);
   await Promise.all(Array.from({ length: options.jobs }, () => work(rest)));
   return results;
 }
 
-function judge({ who, kind, floorMs }: Fault, ours: readonly Round[], theirs: readonly Round[]): void {
-  const cell = (rounds: readonly Round[], field: 'lockMs' | 'flagMs', limitMs = Number.POSITIVE_INFINITY): string => {
-    const all = rounds.map((round) => round[field]);
-    const isMissed = median(all) > limitMs;
-    if (isMissed) process.exitCode = 1;
-    return `${(median(all) / 1_000).toFixed(2)} (${(Math.max(...all) / 1_000).toFixed(2)})${isMissed ? ' ABOVE THE FLOOR' : ''}`;
+function judge({ who, kind, aimMs: lockAimMs, ratioMax }: Fault, ours: readonly Round[], theirs: readonly Round[]): void {
+  const seconds = (all: readonly number[]): string => `${(median(all) / 1_000).toFixed(2)} (${(Math.max(...all) / 1_000).toFixed(2)})`;
+  const times = (field: 'lockMs' | 'flagMs', aimMs: number): string => {
+    const own = ours.map((round) => round[field]);
+    const onEtcd = theirs.map((round) => round[field]);
+    return `${seconds(own)} / ${seconds(onEtcd)}${judgeTime(median(own), { aimMs, referenceMs: median(onEtcd), ratioMax })}`;
   };
   const sum = (rounds: readonly Round[], field: Exclude<keyof Round, 'harm'>): number =>
     rounds.reduce((all, round) => all + round[field], 0);
@@ -88,8 +101,7 @@ function judge({ who, kind, floorMs }: Fault, ours: readonly Round[], theirs: re
   const theirHarm = theirs.flatMap(({ harm }) => harm);
   if (ourHarm.length > 0 || sum(ours, 'failedKills') > 0) process.exitCode = 1;
   console.log(
-    `${`${who} ${kind}`.padEnd(24)} lock() ${cell(ours, 'lockMs', floorMs)} / ${cell(theirs, 'lockMs')}   ` +
-      `flag ${cell(ours, 'flagMs', flagFloorMs.conclave)} / ${cell(theirs, 'flagMs', flagFloorMs.etcd)}   ` +
+    `${`${who} ${kind}`.padEnd(24)} lock() ${times('lockMs', lockAimMs)}   flag ${times('flagMs', flagAimMs)}   ` +
       `failed kills ${sum(ours, 'failedKills')} / ${sum(theirs, 'failedKills')}   ` +
       `failed plain writes ${plain(ours)} / ${plain(theirs)}   ` +
       `otherwise lost or failed ${ourHarm.length} / ${theirHarm.length}`,

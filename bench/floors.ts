@@ -1,5 +1,5 @@
-// A ratio to a peer depends on the machine. So benchmarks also measure the last release, and fail only where this tree has fallen
-// behind it by more than a fifth.
+// Times and rates depend on the machine, so a benchmark fails only on a count, or on a ratio from the same run. Even a ratio of rates
+// to a peer depends on it. So those benchmarks also measure the last release, and fail only if this tree is over a fifth behind it.
 import { versions } from '../test/release/versions.ts';
 import { medianRatio, spread } from './figures.ts';
 
@@ -35,4 +35,23 @@ export function judge(title: string, ours: readonly number[], theirs: readonly n
     if (verdict === 'MISSED') process.exitCode = 1;
     console.log(`${line}, below ${goal.floor}: ${verdict} (${goal.ofRelease.toFixed(2)} of the release)`);
   }
+}
+
+interface TimeGoal {
+  readonly aimMs: number;
+  /** Time of the peer, or of a simpler task, in the same run. */
+  readonly referenceMs: number;
+  readonly ratioMax: number;
+}
+
+/**
+ * Judges a time, and returns the text to print after it. Above its aim, a time fails the benchmark unless the reference shows that
+ * the machine is slow.
+ */
+export function judgeTime(ms: number, { aimMs, referenceMs, ratioMax }: TimeGoal): string {
+  if (ms <= aimMs) return '';
+  const ratio = ms / referenceMs;
+  const isMet = ratio <= ratioMax;
+  if (!isMet) process.exitCode = 1;
+  return ` [above the aim of ${aimMs} ms; ratio ${ratio.toFixed(2)}, floor ${ratioMax} ${isMet ? 'met' : 'MISSED'}]`;
 }

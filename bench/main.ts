@@ -8,16 +8,16 @@
 //   npm run bench -- connections [--clients 10000]                     light clients that repeat what an SDK client sent. See fleet/main.ts
 //   npm run bench -- production [--rounds 5] [--before COMMIT]         recipes on three members with TLS and a role, beside etcd; checks the floors
 //   npm run bench -- failover [--rounds 9] [--fault disk] [--jobs 2]   locks and flags beside a sick member, also on etcd; checks the floors
-//   npm run bench -- overload [--rounds 3]                             recovery of three members that were starved of CPU, also on etcd; checks the limit
+//   npm run bench -- overload [--rounds 3]                             recovery of three members that were starved of CPU, also on etcd; checks the floor
 //   npm run bench -- serve [--rounds 3] [--ms 3000] [--keys 100000]    Conclave only: healing of a wiped disk; serve beside conclave-server
 //   npm run bench -- sizing [--rate 200] [--retention 60]              Conclave only: memory and disk under hours of locks. See sizing.ts
-//   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load; checks the limit
+//   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load; fails if the leader changes
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys; fails if the client loses a lock meanwhile
 //   npm run bench -- locks [--rounds 9] [--ms 1000]                    lock() beside its bare calls, npm etcd3 and Redis; checks the floors
 //   npm run bench -- locks --before COMMIT                             lock() beside that of an earlier commit
 //   npm run bench -- queue [--rounds 5] [--keys 10000,100000]          the queue beside etcd and BullMQ; checks the floor. Then long queues
-//   npm run bench -- trials [--rounds 5]                               return of 20 processes from a failed trial, on each installed server; checks the limit
-//   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store
+//   npm run bench -- trials [--rounds 5]                               return of 20 processes from a failed trial, on each installed server
+//   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store; checks the floors
 //
 // Further options: [--heartbeat 100] [--election 1000] for `failover` and `heartbeats`, [--out bench/results/<benchmark>.json].
 // Each round gives a ratio, Conclave divided by the other side; the output has the median and the range. Higher is better for rates,

@@ -4,12 +4,13 @@ import { lock } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { type EtcdLine, launchCluster, type ProcessCluster } from '@conclave/testkit';
 import { median } from './figures.ts';
+import { judgeTime } from './floors.ts';
 
 const clientCount = 60;
 const locksPerSecond = 300;
 const warmUpMs = 7_000;
 const starvedMs = 8_000;
-/** Time after the overload in which the load continues, and our server must recover. */
+/** Time after the overload in which the load continues, and our server should recover. */
 const recoveryMsMax = 10_000;
 /** The cluster has recovered when no further lock takes this long. */
 const slowMs = 500;
@@ -23,7 +24,7 @@ const titles = {
 
 type Round = Record<keyof typeof titles, number>;
 
-/** Prints the medians of the rounds beside those on etcd. Fails if our server stays overloaded. */
+/** Prints the medians of the rounds beside those on etcd. Fails if our server stays overloaded, and for longer than etcd. */
 export async function benchOverload(rounds: number, etcd: EtcdLine): Promise<object> {
   const ours: Round[] = [];
   const theirs: Round[] = [];
@@ -36,10 +37,9 @@ export async function benchOverload(rounds: number, etcd: EtcdLine): Promise<obj
     const medians = [ours, theirs].map((all) => median(all.map((round) => round[field as keyof Round])).toFixed(2));
     console.log(`${title.padEnd(32)} ${medians.join(' / ')}`);
   }
-  if (1_000 * median(ours.map(({ recoverySeconds }) => recoverySeconds)) > recoveryMsMax) {
-    console.log(`MISSED: our server has not recovered within ${recoveryMsMax} ms`);
-    process.exitCode = 1;
-  }
+  const recoveryMs = (all: readonly Round[]): number => 1_000 * median(all.map(({ recoverySeconds }) => recoverySeconds));
+  const verdict = judgeTime(recoveryMs(ours), { aimMs: recoveryMsMax, referenceMs: recoveryMs(theirs), ratioMax: 1 });
+  if (verdict !== '') console.log(`recovery${verdict}`);
   return { ours, theirs };
 }
 

@@ -74,7 +74,7 @@ const floors: Readonly<Record<string, Goal>> = {
   'overload: registrations that stay away': none,
 };
 const lightFloors: Readonly<Record<string, Goal>> = {
-  'setting: reaches 99 %, ms': { floor: 1_000, isAbsolute: true },
+  'setting: reaches 99 %, ms': { aim: 1_000, isAbsolute: true },
   'leader: registrations lost in all rounds': none,
   'leader: leases lost in all rounds': none,
 };
