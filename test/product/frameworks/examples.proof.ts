@@ -18,14 +18,14 @@ const projects = {
   newest: {
     type: 'module',
     packages: [
-      ...nest('12.6.3'),
+      ...nest('12.8.0'),
       '@nestjs/platform-fastify@12.6.3',
       'fastify@5.12.10',
       'express@5.3.0',
       '@types/express@5.0.6',
-      'hono@5.0.5',
+      'hono@5.0.8',
       '@hono/node-server@2.2.0',
-      'node-cron@4.6.0',
+      'node-cron@4.6.2',
     ],
   },
   previous: {
