@@ -199,6 +199,23 @@ describe.for(['plain', 'typed', 'typed, with slow decoding'] as const)('a paused
     expect(await runtime.run(asked)).toMatchObject({ code: 'cancelled' });
   });
 
+  test('is closed with its client like one that was never paused, once it has resumed', async () => {
+    const seenAtClose = async (wasPaused: boolean): Promise<(number | string)[]> => {
+      const { client, runtime, watch, server, follow, send } = await start();
+      const { seen } = follow();
+      await send([]);
+      if (wasPaused) watch.pause();
+      watch.resume();
+      server().events([{ revision: 1 }, { revision: 2 }]);
+      await runtime.advance(1);
+      await runtime.run(client.close());
+      await runtime.advance(1_000);
+      return seen;
+    };
+    expect(await seenAtClose(false)).toEqual([1, 2, 'complete']);
+    expect(await seenAtClose(true)).toEqual([1, 2, 'complete']);
+  });
+
   // Only a slow decoder lets an error arrive before the pause stops the stream.
   test.runIf(kind.includes('slow'))('goes on for others after a finalizer has thrown', async () => {
     const { runtime, watch, server, follow, send } = await start();

@@ -176,6 +176,7 @@ export class Outlet<T, Opened extends Source> implements Observer<T>, Source, Cl
   /** Pauses the source while the sink or the user wants that, and resumes it otherwise. */
   update(): void {
     if (this.#buffer.isHolding && this.#ended === undefined) this.#buffer.host.parked.add(this);
+    else this.#buffer.host.parked.delete(this);
     if (this.#isPaused || this.#buffer.isHolding) this.source.pause();
     else this.source.resume();
   }
