@@ -38,8 +38,7 @@ export class PatternHistory {
     const last = lastOf(record);
     const from = Math.max(last, former.at(-1)?.to ?? last);
     const isWithdrawn = (pause !== undefined || hasOlderProcess) && (this.#timetable.after(last) ?? Number.POSITIVE_INFINITY) > startedAt;
-    const isReturn = from > last && former.slice(-1).some((one) => isSamePattern(one, this.#own));
-    const isDropped = isSamePattern(definition, this.#own) || this.#displaces(definition, { from, to: startedAt }, isReturn);
+    const isDropped = isSamePattern(definition, this.#own) || this.#displaces(definition, { from, to: startedAt });
     const replaced = isDropped ? [] : [{ ...definition, from: isWithdrawn ? startedAt : from, to: startedAt }];
     // In a pause, a rollback gives a withdrawn pattern its times back, and the next correction withdraws them again.
     const earlier = former.map((one, at) => {
@@ -81,11 +80,10 @@ export class PatternHistory {
   }
 
   /** Returns whether the own pattern counts in place of the stored one, for a period in which the own one has missed a time. */
-  #displaces(stored: Pattern, period: Pick<Period, 'from' | 'to'>, isReturn: boolean): boolean {
+  #displaces(stored: Pattern, period: Pick<Period, 'from' | 'to'>): boolean {
     const missed = firstIn({ ...period, timetable: this.#timetable }, period.from);
     const other = this.#timetable.withPattern(stored);
     if (missed === undefined || other?.after(missed) === undefined) return false;
-    if (isReturn) return !this.#timetable.isDenserThan(other, missed);
     return firstIn({ ...period, timetable: other }, period.from) !== undefined && other.isDenserThan(this.#timetable, missed);
   }
 
