@@ -42,6 +42,7 @@ export class CompactionBatch {
   /** The first revision that this batch does not pass. Final once {@link step} has returned true. */
   endRevision: number;
   removedVersions = 0;
+  removedRows = 0;
   readonly #store: Store;
   /** Next row of `log` to read; undefined once all are read. */
   #cursor: Uint8Array | undefined;
@@ -170,6 +171,7 @@ export class CompactionBatch {
     const [table, rows] = removal;
     for (const { key } of rows.take(noBytes, undefined, maxRows)) {
       this.#store.delete(table, key);
+      this.removedRows++;
       if (table === 'log') this.removedVersions++;
     }
     return false;

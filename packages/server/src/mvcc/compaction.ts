@@ -36,6 +36,8 @@ interface Passed extends Position {
  */
 export class Compaction {
   removedVersions = 0;
+  /** Rows of `log` and `past` that batches have removed. */
+  removedRows = 0;
   readonly #store: Store;
   readonly #revisions: Revisions;
   readonly #index: KeyIndex;
@@ -103,9 +105,10 @@ export class Compaction {
     const lastRevision = Math.min(target, this.#index.watermark);
     if (this.#batch === undefined && lastRevision < this.removedBelow) return false;
     this.#batch ??= new CompactionBatch(this.#store, { cursor: this.#cursor, lastRevision, target });
-    const before = this.#batch.removedVersions;
+    const { removedVersions, removedRows } = this.#batch;
     const isAtEnd = this.#batch.step(maxRows);
-    this.removedVersions += this.#batch.removedVersions - before;
+    this.removedVersions += this.#batch.removedVersions - removedVersions;
+    this.removedRows += this.#batch.removedRows - removedRows;
     return isAtEnd && this.#endBatch(this.#batch);
   }
 

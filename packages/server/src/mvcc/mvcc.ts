@@ -295,6 +295,11 @@ export class Mvcc {
     return this.#compaction.removedVersions;
   }
 
+  /** Rows that compaction has removed in format 2 since the start, including those of the index. */
+  get compactedRows(): number {
+    return this.#compaction.removedRows;
+  }
+
   /** True when storage holds no rows that compaction still has to remove. */
   get isCompacted(): boolean {
     return this.#compaction.isDone;

@@ -1,12 +1,13 @@
 import { Maintenance, RangeRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
+import { sleep } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
 import { checkIndex, stagesOf } from '../../test/index-check.ts';
 import { WatchedMember } from '../../test/watched-member.ts';
 import { StoppedMember } from '../member/stopped-member.ts';
 import { Compaction } from '../mvcc/compaction.ts';
 import { tables } from '../storage/backend/backend.ts';
-import { BufferedStore } from '../storage/backend/buffered-store.ts';
+import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { Compactor } from './compactor.ts';
 import { Indexer } from './indexer.ts';
@@ -115,12 +116,12 @@ class Jobs {
   readonly indexer: Indexer;
   readonly compactor: Compactor;
 
-  constructor(runtime: VirtualRuntime) {
+  constructor(runtime: VirtualRuntime, bounds: Partial<StoreBounds> = { deferredChanges: 500 }) {
     const fatal = (cause: Error): never => {
       failures.push(cause);
       throw cause;
     };
-    const store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds: { deferredChanges: 500 } });
+    const store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds });
     this.store = store;
     this.state = new StoppedMember(store);
     const { mvcc, applier } = this.state;
@@ -184,6 +185,36 @@ describe('a busy member', () => {
       await runtime.advance(50);
     }
     expect(Math.floor(runtime.monotonic() / 1_000)).toBe(60);
+  });
+});
+
+describe('a member whose database commits slowly', () => {
+  it('keeps room for writes while it removes many deleted keys', async () => {
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime, { deferredChanges: 16_000, generationBytesMax: 800_000 });
+    const { mvcc, applier } = jobs.state;
+    for (let at = 0; at < 20_000; at++) {
+      const key = Buffer.from(`locks/${at}`);
+      for (const isPut of [true, false]) {
+        applier.maintain(() => {
+          const txn = mvcc.begin();
+          if (isPut) txn.put(key, key, 0n);
+          else txn.deleteKey(key);
+          txn.end();
+        });
+      }
+      if (at % 500 === 0) await runtime.advance(500);
+    }
+    await runtime.run(jobs.indexer.drain().then(() => jobs.store.flush()));
+    const commit = jobs.backend.commit.bind(jobs.backend);
+    vi.spyOn(jobs.backend, 'commit').mockImplementation((changes) => sleep(runtime, 1_000).then(() => commit(changes)));
+    jobs.compact();
+    let fullMs = 0;
+    for (let ms = 0; ms < 300_000 && !mvcc.isCompacted; ms += 10) {
+      await runtime.advance(10);
+      if (jobs.store.isFull) fullMs += 10;
+    }
+    expect([mvcc.isCompacted, fullMs]).toEqual([true, 0]);
   });
 });
 

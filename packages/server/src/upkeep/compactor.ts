@@ -29,10 +29,11 @@ const urgentShare = 0.75;
 const rowsPerChange = 6;
 const stepsPerTurnMax = 8;
 /**
- * Steps of removals that one commit takes, besides two rows for each change. A larger commit would delay the flushes of the
- * write-ahead log, which use the same disk.
+ * Steps of removals that one commit takes, besides those for the changes meanwhile. A larger commit would delay the flushes of the
+ * write-ahead log, which use the same disk. It could also fill the store, and writes would then wait.
  */
 const stepsPerCommit = 12;
+const versionsPerChange = 2;
 const commitCheckMs = 5;
 
 /**
@@ -53,8 +54,8 @@ export class Compactor {
   #waitingSince: { readonly at: number; readonly bytes: number } | undefined;
   #changes = 0;
   #quietChecks = 0;
-  /** The last commit that this job has asked for, with the numbers of removed versions and of changes until then. */
-  #commit = { versions: 0, changes: 0, isDone: true };
+  /** The last commit that this job has asked for, with the numbers of removals and of changes until then. */
+  #commit = { versions: 0, rows: 0, changes: 0, isDone: true };
   #waiters: { readonly revision: number; readonly resolve: () => void }[] = [];
 
   constructor(options: CompactorOptions) {
@@ -89,15 +90,22 @@ export class Compactor {
     this.#job.stop();
   }
 
+  get #allChanges(): number {
+    const { puts, deletes } = this.#options.mvcc.counts;
+    return puts + deletes;
+  }
+
   #beginRound(end: number): void {
     this.#roundEnd = Math.max(this.#roundEnd, end);
     this.#waitingSince = undefined;
+    // The changes since the last round would allow one commit to take this whole round.
+    this.#commit.changes = this.#allChanges;
     this.#options.indexer.hurry(end - 1);
   }
 
   #step(): number | undefined {
     const { mvcc } = this.#options;
-    const changes = mvcc.counts.puts + mvcc.counts.deletes - this.#changes;
+    const changes = this.#allChanges - this.#changes;
     this.#changes += changes;
     // A snapshot may have ended the round.
     this.#resolveWaiters();
@@ -137,10 +145,12 @@ export class Compactor {
   /** Asks for a commit if enough rows were removed for one. Returns false if the last is still in progress. */
   #fitsIntoCommit(): boolean {
     const { mvcc, store } = this.#options;
-    const versionsMax = stepsPerCommit * mvcc.index.stepRows + 2 * (this.#changes - this.#commit.changes);
-    if (mvcc.compactedVersions - this.#commit.versions < versionsMax) return true;
-    if (!this.#commit.isDone) return false;
-    const commit = { versions: mvcc.compactedVersions, changes: this.#changes, isDone: false };
+    const { versions, rows, changes, isDone } = this.#commit;
+    const fits = (removed: number, perChange: number): boolean =>
+      removed < stepsPerCommit * mvcc.index.stepRows + perChange * (this.#changes - changes);
+    if (fits(mvcc.compactedVersions - versions, versionsPerChange) && fits(mvcc.compactedRows - rows, rowsPerChange)) return true;
+    if (!isDone) return false;
+    const commit = { versions: mvcc.compactedVersions, rows: mvcc.compactedRows, changes: this.#changes, isDone: false };
     this.#commit = commit;
     // The store reports a failed commit itself, and ends the member.
     store.flush().then(
