@@ -187,13 +187,13 @@ const ofGuessedRefusalsIn050 = all(
   ],
 );
 
-/** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 const ofPlainValues: Difference = {
   file: 'test/product/cli/flags.test.ts',
   test: 'the preview of an import shows both values and sentences, and deletions',
   wrong: 'The preview of a plain flag named its variant, "fixed", in place of its value.',
 };
 
+/** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differences: ByVersion<Difference> = {
   '0.2.0': [...correctedIn030, ...correctedAfter030],
   '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],

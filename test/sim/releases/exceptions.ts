@@ -13,17 +13,4 @@ export interface Exception {
   readonly isOpen?: true;
 }
 
-export const exceptions: readonly Exception[] = [
-  {
-    than: '0.4.0',
-    cells: /far view/,
-    bounds: { 'requests a minute at rest': 270 },
-    reason: 'That release confirmed a far view too seldom to keep it synced. 0.3.0 sent as many requests.',
-  },
-  {
-    than: '0.4.0',
-    cells: /a follower freezes, light load/,
-    bounds: { 'failed calls': 4, 'until all is well, ms': 8_000 },
-    reason: 'Locks no longer pass through followers, so a plain write is more often the first call of its client to meet a frozen one.',
-  },
-];
+export const exceptions: readonly Exception[] = [];
