@@ -193,12 +193,19 @@ const ofPlainValues: Difference = {
   wrong: 'The preview of a plain flag named its variant, "fixed", in place of its value.',
 };
 
+const ofLostClaimIn060: Difference = {
+  file: 'test/product/e2e/expiring-keys.test.ts',
+  test: 'stay after a lost response, which rejects with an unknown outcome',
+  wrong: 'putIfAbsent rejected although it had written its key, and a repeat returned false. So nobody did the work of that key.',
+};
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differences: ByVersion<Difference> = {
   '0.2.0': [...correctedIn030, ...correctedAfter030],
   '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
   '0.4.0': [...ofCopiesIn040, ...ofSlowDisksIn040, ofPlainValues],
   '0.5.0': [ofFailedLeaderIn050, ...ofGuessedRefusalsIn050, ofPlainValues],
+  '0.6.0': [ofPlainValues, ofLostClaimIn060],
 };
 
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */
