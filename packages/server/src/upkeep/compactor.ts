@@ -96,10 +96,10 @@ export class Compactor {
   }
 
   #beginRound(end: number): void {
+    // The changes since the last round would allow one commit to take this whole round. A round that is only extended keeps its count.
+    if (this.#options.mvcc.removedBelow >= this.#roundEnd) this.#commit.changes = this.#allChanges;
     this.#roundEnd = Math.max(this.#roundEnd, end);
     this.#waitingSince = undefined;
-    // The changes since the last round would allow one commit to take this whole round.
-    this.#commit.changes = this.#allChanges;
     this.#options.indexer.hurry(end - 1);
   }
 
