@@ -83,7 +83,7 @@ export class PatternHistory {
   #displaces(stored: Pattern, period: Pick<Period, 'from' | 'to'>): boolean {
     const missed = firstIn({ ...period, timetable: this.#timetable }, period.from);
     const other = this.#timetable.withPattern(stored);
-    if (missed === undefined || other?.after(missed) === undefined) return false;
+    if (missed === undefined || other === undefined) return false;
     return firstIn({ ...period, timetable: other }, period.from) !== undefined && other.isDenserThan(this.#timetable, missed);
   }
 
