@@ -14,7 +14,7 @@ const rows = [
   'from a release to the next holder',
   'config() starts',
 ] as const;
-/** Highest ratio to etcd. One more round trip would exceed it. The tests in test/sim/clients check the exact counts in virtual time. */
+/** Highest ratio to etcd. Both sides use our SDK, whose exact counts the tests in test/sim/clients check in virtual time. */
 const floor = 1.15;
 const schema: StandardSchemaV1<object> = { '~standard': { version: 1, vendor: 'conclave', validate: () => ({ value: {} }) } };
 

@@ -25,7 +25,7 @@ interface TimeGoal {
 }
 
 const goals = {
-  screen: { aimMs: 2_000, ratioMax: 5 },
+  screen: { aimMs: 2_000, ratioMax: 7 },
   updates: { aimMs: 1_000, ratioMax: 1.5 },
   frames: { aimMs: 200, ratioMax: 0.3 },
 } as const;

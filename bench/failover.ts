@@ -31,7 +31,7 @@ export interface Fault {
   readonly ratioMax: number;
 }
 
-/** Floor where both servers wait for the same timeouts. Those of elections are random, and differ by up to a factor of two. */
+/** Floor where both servers wait for the same timeouts. Both use our SDK, so `npm run sim:releases` guards its share. */
 const likeEtcd = 1.5;
 /** Floor where our server acts on the fault, and etcd waits. */
 const aheadOfEtcd = 0.5;
