@@ -18,12 +18,7 @@ interface Figure {
   readonly value: number;
 }
 
-/** Aim of a time, and its floor in openings of an empty screen. */
-interface TimeGoal {
-  readonly aimMs: number;
-  readonly ratioMax: number;
-}
-
+/** Aims of the times, and their floors as ratios to the time in which a screen of an empty store opens. */
 const goals = {
   screen: { aimMs: 2_000, ratioMax: 7 },
   updates: { aimMs: 1_000, ratioMax: 1.5 },
@@ -71,7 +66,7 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
   for (let round = 0; round < 5; round++) onEmptyStore.push((await open('jobs')).shownMs);
   const referenceMs = median(onEmptyStore);
   console.log(`a screen of an empty store, ms, to which the ratios of times refer: ${referenceMs}`);
-  const noteTime = (name: string, ms: number, goal: TimeGoal): void => {
+  const noteTime = (name: string, ms: number, goal: (typeof goals)[keyof typeof goals]): void => {
     console.log(`${name}: ${ms.toFixed(0)}${judgeTime(ms, { ...goal, referenceMs })}`);
     figures.push({ name, value: ms });
   };
@@ -91,7 +86,6 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     for (const { size, times } of queues) times.push((await open(`queues?name=backlog-${size}`)).shownMs);
   for (const { size, times } of queues)
     noteTime(`a queue of ${size} items, ms until its items and counts are shown`, median(times), goals.screen);
-  // Counting the items costs the server a little time. Reading them would take many times as long.
   note('the long queue, in openings of the short one', medianRatio(queues[1]!.times, queues[0]!.times), 1.5);
   await client.delete(prefix('conclave/queue/1/backlog-'));
   await using ui = await serve();
