@@ -114,7 +114,7 @@ const plans: Readonly<Record<'large' | 'small' | 'three' | 'leases', Plan>> = {
       'read and replace 2 KB, a second': { floor: 1, aim: 1.5, isMinimum: true },
     },
   },
-  leases: { members: 3, keys: keysMin, cycles: 1, rows: ['expiring'], goals: {} },
+  leases: { members: 3, keys: keysMin, cycles: 1, rows: ['expiring'], goals: { 'failed writes': { floor: 0, isAbsolute: true } } },
 };
 
 export async function benchKeys(options: Options): Promise<unknown> {
