@@ -54,10 +54,6 @@ spec:
       env:
         - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
         - { name: CONCLAVE_SECRET_FILE, value: /run/conclave/secret/cluster.secret }
-        {{- if not (contains "\"name\":\"TMPDIR\"" (toJson .Values.extraEnv)) }}
-        # `conclave import -` copies its input there. An emptyDir would make `kubectl drain` refuse the pod.
-        - { name: TMPDIR, value: /var/lib/conclave }
-        {{- end }}
         {{- include "conclave.entries" .Values.extraEnv | indent 8 }}
       ports:
         - { name: client, containerPort: 2379 }

@@ -208,6 +208,9 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
     for (const { host } of three) expect(url).toContain(host);
     expect(await asService(url, 'lock', 'cart/report', '--', 'echo', 'held')).toBe('held');
     await asService(url, 'put', 'cart/items', '3');
+    const pipedImport = / -- (.*) </.exec(printedCommand('import -'))?.[1];
+    await network.exec(first, 'sh', '-c', `conclave export cart/items | sed s/items/copied/ | ${pipedImport}`);
+    expect(await asService(url, 'get', 'cart/copied')).toBe('3');
 
     const { template } = (await installChart(kubernetes)).spec;
     expect((await installChart(kubernetes, 'replicas=5')).spec.template, 'another template would restart the pods').toEqual(template);

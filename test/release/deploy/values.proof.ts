@@ -44,6 +44,12 @@ describe('the chart', () => {
     for (const values of [{}, monitoring, everything]) expect((await render(values, chart.path)).text).toBe((await render(values)).text);
   });
 
+  test('keeps the pods of its first version, so that a new chart alone restarts none', async () => {
+    using chart = new ScratchDir('chart');
+    await run('sh', '-c', `git archive ${versions['0.3.0']}:deploy/helm | tar -x -C "$0"`, chart.path);
+    expect((await render({})).pod).toEqual((await render({}, chart.path)).pod);
+  });
+
   test('labels and annotates all objects, and keeps its selectors', async () => {
     const labels = { team: 'a', 'app.kubernetes.io/name': 'other' };
     const { objects, text } = await render({ ...everything, labels, annotations: { owner: 'ada' } });
