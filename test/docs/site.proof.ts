@@ -18,7 +18,7 @@ const patiently = { timeout: 60_000, interval: 200 };
 let browser: Browser;
 
 beforeAll(async () => {
-  await run('npm', ['run', 'docs', '--', site], { seconds: 900 });
+  await run('npm', ['run', 'docs', '--', site]);
   await listening;
   browser = await launchBrowser();
 }, 960_000);

@@ -73,7 +73,6 @@ async function install(name: keyof typeof projects, packed: string): Promise<voi
   writeFileSync(join(cwd, 'package.json'), JSON.stringify({ name: 'orders', version: '1.0.0', type }));
   await run('npm', ['install', packed, ...shared, ...packages, '--no-audit', '--no-fund', '--prefer-offline', '--loglevel=error'], {
     cwd,
-    seconds: 600,
   });
   await run(process.execPath, [resolve('node_modules/@typescript/native/bin/tsc')], { cwd });
 }

@@ -49,7 +49,7 @@ function project(name: string): string {
 }
 
 const npm = (dir: string, ...args: string[]): Promise<string> =>
-  run('npm', [...args, '--no-audit', '--no-fund', '--prefer-offline', '--loglevel=error'], { cwd: dir, seconds: 600 });
+  run('npm', [...args, '--no-audit', '--no-fund', '--prefer-offline', '--loglevel=error'], { cwd: dir });
 
 /** Checks that the installed command runs. */
 async function checkCommand(dir: string): Promise<void> {
@@ -91,7 +91,7 @@ async function checkGitWith(version: number): Promise<void> {
   await check(`npm ${version}: npm install ${fromGit}`, async () => {
     await npm(tools, 'install', `npm@${version}`, 'node@24');
     const path = `PATH=${join(tools, 'node_modules', '.bin')}:${process.env['PATH']}`;
-    await run('env', [path, 'npm', 'install', ...gitWords], { cwd: dir, seconds: 600 });
+    await run('env', [path, 'npm', 'install', ...gitWords], { cwd: dir });
     await checkFirstMinutes(dir, ['env', path, 'npx', '--yes=false']);
   });
 }
@@ -99,7 +99,7 @@ async function checkGitWith(version: number): Promise<void> {
 async function checkFile(): Promise<void> {
   const dir = project('from-file');
   const file = await check('npm pack', async () => {
-    await run('npm', ['pack', '--silent', '--pack-destination', home], { cwd: checkout, seconds: 300 });
+    await run('npm', ['pack', '--silent', '--pack-destination', home], { cwd: checkout });
     return join(home, fromFile.replace('/path/to/conclave/', ''));
   });
   checkContents(await run('tar', ['tzf', file]));

@@ -72,7 +72,7 @@ class Project {
   }
 
   shell(lines: string): Promise<string> {
-    return run('env', [...this.#variables, 'sh', '-ec', lines], { cwd: this.dir, seconds: 600 });
+    return run('env', [...this.#variables, 'sh', '-ec', lines], { cwd: this.dir });
   }
 
   /** Runs a program during `use`. It gets a free port, for which `request` calls the route of the guide. */

@@ -1,19 +1,22 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { eventually } from '@conclave/testkit';
 
+/** Deadline against hanging. Packing and installing take minutes on a busy machine. */
+const deadlineSeconds = 900;
+
 /** Runs a command, and returns its output. @throws if the command fails or times out, with its output */
-export async function run(
-  command: string,
-  args: readonly string[],
-  options: { readonly cwd?: string; readonly seconds?: number } = {},
-): Promise<string> {
-  const { cwd, seconds = 120 } = options;
+export async function run(command: string, args: readonly string[], { cwd }: { readonly cwd?: string } = {}): Promise<string> {
   const program = new Program([command, ...args], cwd);
-  const timer = setTimeout(() => void program.end(), seconds * 1000);
+  let isLate = false;
+  const timer = setTimeout(() => {
+    isLate = true;
+    void program.end();
+  }, deadlineSeconds * 1000);
   const code = await program.exited;
   clearTimeout(timer);
-  if (code !== 0) throw new Error(`${[command, ...args].join(' ')} exited with code ${code}:\n${program.output}`);
-  return program.output;
+  if (code === 0 && !isLate) return program.output;
+  const failure = isLate ? `did not end within ${deadlineSeconds} s` : `exited with code ${code}`;
+  throw new Error(`${[command, ...args].join(' ')} ${failure}:\n${program.output}`);
 }
 
 /** Process with its combined output. */

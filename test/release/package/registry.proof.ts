@@ -32,7 +32,7 @@ function shell(command: string, cwd: string): Promise<string> {
   return run(
     'env',
     [`PATH=${installed}/.bin:${process.env['PATH']}`, 'DO_NOT_TRACK=1', 'npm_config_audit=false', ...caches, 'sh', '-ec', command],
-    { cwd, seconds: 900 },
+    { cwd },
   );
 }
 
@@ -42,7 +42,7 @@ function follow(step: string): Promise<string> {
 }
 
 beforeAll(async () => {
-  await run('npm', ['install', '--prefix', join(installed, '..'), '--no-audit', '--no-fund', ...tools], { seconds: 600 });
+  await run('npm', ['install', '--prefix', join(installed, '..'), '--no-audit', '--no-fund', ...tools]);
   const address = `127.0.0.1:${await freePort()}`;
   url = `http://${address}/`;
   // Without uplinks, the registry contacts no other.

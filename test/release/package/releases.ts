@@ -15,13 +15,13 @@ type Shell = (command: string) => Promise<string>;
 async function projectFor(dir: string, tool: string): Promise<Shell> {
   const toolDir = `${dir}-tool`;
   for (const folder of [dir, toolDir]) mkdirSync(folder, { recursive: true });
-  await run('npm', ['install', '--prefix', toolDir, '--no-audit', '--no-fund', '--loglevel=error', tool], { seconds: 300 });
+  await run('npm', ['install', '--prefix', toolDir, '--no-audit', '--no-fund', '--loglevel=error', tool]);
   writeFileSync(join(dir, 'package.json'), JSON.stringify({ name: 'user', version: '1.0.0', license: 'MIT' }));
   writeFileSync(join(dir, 'unit.mjs'), unit);
   // From version 2 on, yarn does not read npm's settings.
   const registry = new URL((await run('npm', ['config', 'get', 'registry'])).trim());
   writeFileSync(join(dir, '.yarnrc.yml'), JSON.stringify({ npmRegistryServer: registry.href, unsafeHttpWhitelist: [registry.hostname] }));
-  return (command) => run('sh', ['-c', `PATH="${toolDir}/node_modules/.bin:$PATH"; ${command}`], { cwd: dir, seconds: 300 });
+  return (command) => run('sh', ['-c', `PATH="${toolDir}/node_modules/.bin:$PATH"; ${command}`], { cwd: dir });
 }
 
 async function checkUnit(shell: Shell, node: string): Promise<void> {
