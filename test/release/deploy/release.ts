@@ -69,7 +69,8 @@ export class Release {
       if (pods.filter(isReady).length !== ready) return false;
       return (status.readyReplicas ?? 0) === ready && (status.updatedReplicas ?? 0) === (updated ?? spec.replicas);
     };
-    await eventually(`${ready} pods are ready`, isSettled, 180_000);
+    // A starved scheduler can miss that a claim was bound, also on etcd. It then tries the pod again only after five minutes.
+    await eventually(`${ready} pods are ready`, isSettled, 600_000);
   }
 
   /** Returns true if the pod has changed, or the scheduler has yet to look at it. */
