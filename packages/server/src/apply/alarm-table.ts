@@ -45,8 +45,8 @@ export class AlarmTable {
     const key = rowKey(memberId, alarm);
     const isRaised = this.#alarms.some((other) => other.alarm === alarm && other.memberId === memberId);
     if (action === AlarmRequest_AlarmAction.ACTIVATE && raisable.has(alarm)) {
-      const row = Uint8Array.of(...AlarmMember.encode({ memberId, alarm }), ...(isAboutDisk ? aboutDisk : []));
-      if (!isRaised) this.#store.put('meta', key, row);
+      const row = AlarmMember.encode({ memberId, alarm });
+      if (!isRaised) this.#store.put('meta', key, isAboutDisk ? withDiskMark(row) : row);
     } else if (action === AlarmRequest_AlarmAction.DEACTIVATE && isRaised) {
       this.#store.delete('meta', key);
     } else {
@@ -59,15 +59,18 @@ export class AlarmTable {
   #read(): void {
     const rows = Array.from(this.#store.scan('meta', prefix, prefixEnd), ({ value }) => new Uint8Array(value));
     this.#alarms = rows.map((row) => AlarmMember.decode(row));
-    this.#fullDisks = new Set(rows.filter((row) => row.at(-2) === aboutDisk[0]).map((row) => AlarmMember.decode(row).memberId));
+    this.#fullDisks = new Set(rows.filter(hasDiskMark).map((row) => AlarmMember.decode(row).memberId));
     this.#types = new Set(this.#alarms.map(({ alarm }) => alarm));
   }
 }
 
 const raisable: ReadonlySet<number> = new Set([AlarmType.NOSPACE, AlarmType.CORRUPT]);
 
-/** Follows the AlarmMember in the row of an alarm about a full disk: field 15 with the value 1, which older releases skip. */
-const aboutDisk = [15 << 3, 1] as const;
+/** Ends the row of an alarm about a full disk, or a request to raise one: field 15 with the value 1, which older releases skip. */
+const diskMark = [15 << 3, 1] as const;
+
+export const withDiskMark = (message: Uint8Array): Uint8Array => Uint8Array.of(...message, ...diskMark);
+export const hasDiskMark = (message: Uint8Array): boolean => message.at(-2) === diskMark[0];
 
 const prefix = new TextEncoder().encode('alarm/');
 const prefixEnd = new TextEncoder().encode('alarm0');

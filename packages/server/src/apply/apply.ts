@@ -42,7 +42,7 @@ import { finish, readWork, type Steps } from '../mvcc/steps.ts';
 import type { WriteTxn } from '../mvcc/write-txn.ts';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
-import { AlarmTable } from './alarm-table.ts';
+import { AlarmTable, hasDiskMark } from './alarm-table.ts';
 import { holds, RangeCondition } from './compare.ts';
 import { DeleteLimit } from './delete-limit.ts';
 import { checkDowngrade, type DowngradeKind, enableDowngrade } from './downgrade.ts';
@@ -142,7 +142,7 @@ export class Applier {
       return { kind: 'memberLimits', response: limits };
     },
     clusterVersion: (applier, { body }) => applier.#decideClusterVersion(ClusterVersion.decode(body)),
-    alarm: (applier, { body }) => ({ kind: 'alarm', response: applier.#alarm(AlarmRequest.decode(body)) }),
+    alarm: (applier, { body }) => ({ kind: 'alarm', response: applier.#alarm(AlarmRequest.decode(body), hasDiskMark(body)) }),
   };
 
   readonly #store: Store;
@@ -410,7 +410,7 @@ export class Applier {
     if (this.alarms.has(AlarmType.NOSPACE) && takesSpace.has(kind)) throw refusal('no-space');
   }
 
-  #alarm(request: AlarmRequest, isAboutDisk = false): AlarmResponse {
+  #alarm(request: AlarmRequest, isAboutDisk: boolean): AlarmResponse {
     const alarms = this.alarms.apply(request, isAboutDisk);
     this.#putsAtAlarm = this.#mvcc.counts.puts;
     return AlarmResponse.create({ header: { revision: this.#mvcc.revision }, alarms });

@@ -26,6 +26,7 @@ import { confStateFrom, lowestId, MemberTable } from '../membership/member-table
 import { Mvcc } from '../mvcc/mvcc.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { withDiskMark } from './alarm-table.ts';
 import { type Applied, Applier } from './apply.ts';
 import {
   decodeEntry,
@@ -414,6 +415,14 @@ describe('a downgrade', () => {
     await machine.reopen();
     expect(machine.applier.alarms.list()).toEqual([{ memberId: 1n, alarm: AlarmType.NOSPACE }]);
     expect(machine.applier.alarms.isAboutDisk(1n)).toBe(true);
+  });
+
+  it.each([true, false])('records the reason of a new alarm only if it is marked as about a disk (%s)', async (isMarked) => {
+    enable();
+    machine.apply('alarm', isMarked ? withDiskMark(diskAlarm) : diskAlarm);
+    await machine.reopen();
+    expect(machine.applier.alarms.list()).toEqual([{ memberId: 1n, alarm: AlarmType.NOSPACE }]);
+    expect(machine.applier.alarms.isAboutDisk(1n)).toBe(isMarked);
   });
 });
 

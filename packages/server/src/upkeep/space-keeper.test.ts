@@ -1,6 +1,7 @@
 import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { beforeEach, expect, test } from 'vitest';
+import { hasDiskMark } from '../apply/alarm-table.ts';
 import type { Applied } from '../apply/apply.ts';
 import { DiskRoom } from '../storage/disk-room.ts';
 import { SpaceKeeper } from './space-keeper.ts';
@@ -53,7 +54,7 @@ function keep({ hasOlderMembers = false, alarmed = self, removed = new Set<bigin
       },
       propose(kind, body) {
         expect(AlarmRequest.decode(body).memberId).toBe(alarmed);
-        isAboutDisk = kind === 'diskAlarm';
+        isAboutDisk = kind === 'diskAlarm' || hasDiskMark(body);
         isRaised = AlarmRequest.decode(body).action === AlarmRequest_AlarmAction.ACTIVATE;
         done.push(isRaised ? 'raises' : 'ends');
         return Promise.resolve({ kind: 'alarm', response: { alarms: [] } } as unknown as Applied);
@@ -119,6 +120,16 @@ test.each([
   [isRaised, isAboutDisk, isAtQuota] = [true, !hasOlderMembers, true];
   keep({ hasOlderMembers });
   expect(await didIn(10_000)).toEqual([]);
+});
+
+test('clears an alarm that it raised during a downgrade, also if that was cancelled while it restarted', async () => {
+  const keeper = keep({ hasOlderMembers: true });
+  fill();
+  expect(await didIn(0)).toEqual(['hands over', 'raises']);
+  keeper.stop();
+  empty();
+  keep();
+  expect(await didIn(1_000)).toEqual(['ends']);
 });
 
 test('leaves an alarm about the quota to the operator', async () => {

@@ -1,5 +1,6 @@
 import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType } from '@conclave/protocol';
 import type { Runtime, Timer } from '@conclave/wire';
+import { withDiskMark } from '../apply/alarm-table.ts';
 import type { Applied, Applier } from '../apply/apply.ts';
 import type { Replica } from '../replica/replica.ts';
 import { RetryLog } from '../retry-log.ts';
@@ -24,6 +25,8 @@ export interface SpaceKeeperOptions {
 }
 
 const { ACTIVATE, DEACTIVATE } = AlarmRequest_AlarmAction;
+const encode = (action: AlarmRequest['action'], memberId: bigint): Uint8Array =>
+  AlarmRequest.encode({ action, memberId, alarm: AlarmType.NOSPACE });
 
 /** Milliseconds between checks. */
 const checkMs = 1000;
@@ -55,8 +58,8 @@ export class SpaceKeeper {
   #isChecking = false;
   #isStopped = false;
   /**
-   * Whether this member's alarm, if raised, counts as one about its disk although the table does not say so. A cluster with members
-   * of an older release cannot record the reason. Undefined until the first check, which assumes it in such a cluster.
+   * Whether this member's alarm, if raised, counts as one about its disk although the table does not say so. Members of an older
+   * release do not record the reason, so their snapshots lack it. Undefined until the first check, which assumes it beside such members.
    */
   #isOurs: boolean | undefined;
   /** Limits the handover to one each time the disk fills up: otherwise full members would pass leadership around forever. */
@@ -127,11 +130,10 @@ export class SpaceKeeper {
       }
       if (!endsWrites() || !applier.allows('alarm')) return;
       this.#isOurs = !applier.allows('diskAlarm');
-      await this.#propose(
-        this.#isOurs ? 'alarm' : 'diskAlarm',
-        { action: ACTIVATE, memberId },
-        'disk full: raised the alarm NOSPACE, writes are refused',
-      );
+      const request = encode(ACTIVATE, memberId);
+      const message = 'disk full: raised the alarm NOSPACE, writes are refused';
+      // The mark keeps the reason over a restart. Older releases store the same alarm without it.
+      await (this.#isOurs ? this.#propose('alarm', withDiskMark(request), message) : this.#propose('diskAlarm', request, message));
     } else {
       await this.#actWithSpace(isRaised);
       if (replica.isLeader) await this.#clearForGone();
@@ -143,7 +145,7 @@ export class SpaceKeeper {
     const { applier, isGone } = this.#options;
     for (const { memberId } of applier.alarms.list(AlarmType.NOSPACE)) {
       if (!isGone(memberId) || !applier.alarms.isAboutDisk(memberId)) continue;
-      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'a member with a full disk is gone: cleared its alarm NOSPACE');
+      await this.#propose('alarm', encode(DEACTIVATE, memberId), 'a member with a full disk is gone: cleared its alarm NOSPACE');
     }
   }
 
@@ -151,22 +153,22 @@ export class SpaceKeeper {
     const { applier, memberId, isAtQuota, quotaShare } = this.#options;
     this.#isOurs ??= !applier.allows('diskAlarm');
     if (isRaised && (this.#isOurs || applier.alarms.isAboutDisk(memberId)) && !isAtQuota()) {
-      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'disk space available: cleared the alarm NOSPACE');
+      await this.#propose('alarm', encode(DEACTIVATE, memberId), 'disk space available: cleared the alarm NOSPACE');
     }
     this.#isOurs = false;
     const isFull = (quotaShare?.() ?? 0) >= roomyShare;
     if (isRaised && this.#wasFull && !isFull) {
-      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'compaction has made room: cleared the alarm NOSPACE');
+      await this.#propose('alarm', encode(DEACTIVATE, memberId), 'compaction has made room: cleared the alarm NOSPACE');
     }
     this.#wasFull = isFull;
     if (!isRaised && applier.hasPutSinceAlarm && isAtQuota() && applier.allows('alarm')) {
-      await this.#propose('alarm', { action: ACTIVATE, memberId }, 'the database has reached its quota: raised the alarm NOSPACE');
+      await this.#propose('alarm', encode(ACTIVATE, memberId), 'the database has reached its quota: raised the alarm NOSPACE');
     }
   }
 
-  async #propose(kind: 'alarm' | 'diskAlarm', request: Omit<AlarmRequest, 'alarm'>, message: string): Promise<void> {
+  async #propose(kind: 'alarm' | 'diskAlarm', request: Uint8Array, message: string): Promise<void> {
     const { replica, runtime } = this.#options;
-    const applied = await replica.propose(kind, AlarmRequest.encode({ ...request, alarm: AlarmType.NOSPACE }));
+    const applied = await replica.propose(kind, request);
     if (applied.kind === 'failed') throw applied.error;
     runtime.log.warn({}, message);
   }
