@@ -70,6 +70,7 @@ const raisable: ReadonlySet<number> = new Set([AlarmType.NOSPACE, AlarmType.CORR
 const diskMark = [15 << 3, 1] as const;
 
 export const withDiskMark = (message: Uint8Array): Uint8Array => Uint8Array.of(...message, ...diskMark);
+/** Needs a message that the server has encoded, because a client's bytes could end in any field. */
 export const hasDiskMark = (message: Uint8Array): boolean => message.at(-2) === diskMark[0];
 
 const prefix = new TextEncoder().encode('alarm/');
