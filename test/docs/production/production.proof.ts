@@ -49,11 +49,12 @@ runuser() { "\${@:4}"; }
 useradd() { :; }
 chown() { test -e "\${!#}"; }`;
 
-/** Moves paths into the machine's folder, and names to free ports on loopback. The machines share one installation. */
+/** Moves paths into the machine's folder, and names to free ports on loopback. Until the upgrade, the machines share one installation. */
 function localized(machine: string, text: string): string {
+  const own = `${home.path}/${machine}/opt`;
   return text
     .replaceAll(/\/(etc\/(conclave|systemd)|var\/(lib|backups))/g, `${home.path}/${machine}/$1`)
-    .replaceAll('/opt/conclave', `${home.path}/opt`)
+    .replaceAll('/opt/conclave', existsSync(own) ? own : `${home.path}/opt`)
     .replaceAll(/m(\d)\.internal(?::(\d+))?/g, (_, n: string, port = '2379') => `127.0.1.${n}:${firstPort + Number(port) - 2379}`);
 }
 
@@ -188,9 +189,12 @@ test.runIf(isWhole)('grows to five, removes a machine, and lifts the removal', a
   await vi.waitFor(() => asRoot('m1', 'conclave doctor'), patiently);
 });
 
-// Installs the same release again.
+// Installs the same release again. test/release/package installs over a version with other dependencies.
 test.runIf(isWhole)('upgrades one machine at a time', async () => {
-  for (const machine of three) await asRoot(machine, tasks.below('Upgrade').replace('./conclave-', '../m1/conclave-'));
+  for (const machine of three) {
+    await shell(machine, 'cp -a ../opt opt');
+    await asRoot(machine, tasks.below('Upgrade').replace('./conclave-', '../m1/conclave-'));
+  }
   await expectLock(url);
 });
 

@@ -2,12 +2,13 @@
 // and the guide to embedding there; and from the release tarballs with pnpm, as the guide says.
 // Also follows the README in a fresh clone. `-- --nodes 20,22,24,26` repeats it with each of these Node versions, and adds
 // yarn, an older pnpm, npm 10, 11 and 12, and the guide to other stacks.
-import { deepEqual, match } from 'node:assert/strict';
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { deepEqual, equal, match } from 'node:assert/strict';
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
-import { sampleOf } from '@conclave/testkit';
+import { BlockChecklist, readBlocks, sampleOf } from '@conclave/testkit';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { checkOtherStacks } from './other-stacks.ts';
@@ -120,7 +121,30 @@ async function checkFile(): Promise<void> {
     await check(`Node ${version}: Vitest`, () => checkRunner(dir, node, 'vitest'));
     await check(`Node ${version}: Jest`, () => checkRunner(dir, node, 'jest'));
   }
+  await check('an update from a version with other dependencies', () => checkUpdate(file));
   if (values.nodes !== undefined) await checkOtherStacks(home, file, check);
+}
+
+/** Follows the guide to updating. The old version is this one, with an earlier release of a dependency. */
+async function checkUpdate(file: string): Promise<void> {
+  const dir = project('update');
+  const { croner } = JSON.parse(readFileSync('package.json', 'utf8')).dependencies;
+  await run('tar', ['xzf', file], { cwd: dir });
+  for (const manifest of ['package.json', 'packages/recipes/package.json'].map((path) => join(dir, 'package', path)))
+    writeFileSync(manifest, readFileSync(manifest, 'utf8').replace(`"croner": "${croner}"`, '"croner": "11.1.0"'));
+  await run('tar', ['czf', 'old.tgz', 'package'], { cwd: dir });
+  const importer = join(dir, 'node_modules/conclave/packages/recipes/package.json');
+  const installed = (): string => {
+    const folders = createRequire(importer).resolve.paths('croner') ?? [];
+    const manifest = folders.map((folder) => join(folder, 'croner/package.json')).find(existsSync) ?? '';
+    return JSON.parse(readFileSync(manifest, 'utf8')).version;
+  };
+  await npm(dir, 'install', './old.tgz');
+  equal(installed(), '11.1.0');
+  const steps = new BlockChecklist(readBlocks('docs/guides/installing.md', ['sh'])).below('Updating');
+  for (const line of steps.trim().split('\n')) await npm(dir, ...line.replace(fromFile, file).split(' ').slice(1));
+  equal(installed(), croner);
+  await checkCommand(dir);
 }
 
 function checkContents(listing: string): void {
