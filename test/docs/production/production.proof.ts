@@ -189,7 +189,7 @@ test.runIf(isWhole)('grows to five, removes a machine, and lifts the removal', a
   await vi.waitFor(() => asRoot('m1', 'conclave doctor'), patiently);
 });
 
-// Installs the same release again. test/release/package installs over a version with other dependencies.
+// Installs the same release again. test/release/package updates from a version with other dependencies.
 test.runIf(isWhole)('upgrades one machine at a time', async () => {
   for (const machine of three) {
     await shell(machine, 'cp -a ../opt opt');

@@ -103,7 +103,7 @@ async function checkFile(): Promise<void> {
     await run('npm', ['pack', '--silent', '--pack-destination', home], { cwd: checkout });
     return join(home, fromFile.replace('/path/to/conclave/', ''));
   });
-  checkContents(await run('tar', ['tzf', file]));
+  await check('the contents of the file', async () => checkContents(await run('tar', ['tzf', file])));
   await check(`npm install ${fromFile}`, () => npm(dir, 'install', file, 'jest@30'));
   await check('from the file: conclave-server --version', () => checkCommand(dir));
   await check('from the file: conclave dev, its page and a lock', () => checkByNpx(dir));
@@ -142,7 +142,10 @@ async function checkUpdate(file: string): Promise<void> {
   await npm(dir, 'install', './old.tgz');
   equal(installed(), '11.1.0');
   const steps = new BlockChecklist(readBlocks('docs/guides/installing.md', ['sh'])).below('Updating');
-  for (const line of steps.trim().split('\n')) await npm(dir, ...line.replace(fromFile, file).split(' ').slice(1));
+  for (const line of steps.trim().split('\n')) {
+    const [, ...words] = line.split(' ');
+    await npm(dir, ...words.map((word) => (word === fromFile ? file : word)));
+  }
   equal(installed(), croner);
   await checkCommand(dir);
 }
