@@ -1,4 +1,4 @@
-import { defineConfig } from 'vitest/config';
+import { defaultExclude, defineConfig } from 'vitest/config';
 import { BaseSequencer, type TestSpecification } from 'vitest/node';
 
 // Tests run against the sources: the private condition comes first in every package's exports.
@@ -31,6 +31,8 @@ export default defineConfig({
   ssr: { resolve: { conditions, externalConditions: conditions } },
   test: {
     include: ['packages/*/src/**/*.test.ts', 'test/**/*.test.ts', 'scripts/**/*.test.ts'],
+    // macOS keeps the attributes of `a.test.ts` in `._a.test.ts` on some disks.
+    exclude: [...defaultExclude, '**/.*'],
     reporters: ['./scripts/vitest-progress.ts', './scripts/vitest-summary.ts'],
     setupFiles: ['./scripts/vitest-setup.ts', './scripts/vitest-leftovers.ts'],
     // Tests start hundreds of processes, which stay on loopback. Loading extra authorities would cost each up to 0.2 s.

@@ -1,7 +1,8 @@
 // `npm run api`: writes a report of the public types of each entry point, with API Extractor. `--check` only compares them.
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { CompilerState, Extractor, ExtractorConfig, ExtractorLogLevel, type IConfigFile } from '@microsoft/api-extractor';
+import { listFolder } from '../packages/testkit/src/list-folder.ts';
 
 interface Manifest {
   readonly private?: boolean;
@@ -17,7 +18,7 @@ interface EntryPoint {
 
 const isCheck = process.argv.includes('--check');
 const scratch = resolve('.cache', 'api');
-const packageDirs = readdirSync('packages').map((name) => join('packages', name));
+const packageDirs = listFolder('packages').map((name) => join('packages', name));
 
 function entryPointsOf(packageDir: string): readonly EntryPoint[] {
   const manifest = JSON.parse(readFileSync(join(packageDir, 'package.json'), 'utf8')) as Manifest;
@@ -105,7 +106,7 @@ for (const { report, text } of reports) {
 }
 
 const folders = packageDirs.map((dir) => join(dir, 'api')).filter(existsSync);
-for (const file of folders.flatMap((folder) => readdirSync(folder).map((name) => join(folder, name)))) {
+for (const file of folders.flatMap((folder) => listFolder(folder).map((name) => join(folder, name)))) {
   if (entryPoints.some(({ report }) => report === file)) continue;
   stale.push(file);
   if (!isCheck) rmSync(file);

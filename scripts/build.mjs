@@ -21,12 +21,14 @@ if (status !== 0) process.exit(status ?? 1);
 const convertedLibraries = { recipes: ['@openfeature/flagd-core', 'dotenv', 'yaml'] };
 
 const read = (file) => JSON.parse(readFileSync(file, 'utf8'));
-for (const name of readdirSync('packages')) {
+/** Lists a folder without hidden files, such as Finder's `.DS_Store`. */
+const list = (folder, options) => readdirSync(folder, options).filter((path) => !/(^|[\\/])\./.test(path));
+for (const name of list('packages')) {
   const dir = join('packages', name);
   if (read(join(dir, 'tsconfig.json')).compilerOptions.emitDeclarationOnly && isOutdated(dir)) await bundle(dir);
 }
 await bundlePage(join('packages', 'dashboard'));
-for (const name of readdirSync('packages')) await bundleCommonJs(join('packages', name));
+for (const name of list('packages')) await bundleCommonJs(join('packages', name));
 
 /** Compares the bundle's age with tsc's build info, which changes with every source file. */
 function isOutdated(dir) {
@@ -38,7 +40,7 @@ function isOutdated(dir) {
 /** Returns the sources of the exports of a package, and of its programs, which are called main.ts. */
 function entriesOf(dir) {
   const exported = Object.values(read(join(dir, 'package.json')).exports).filter((entry) => typeof entry === 'object');
-  const programs = readdirSync(join(dir, 'src'), { recursive: true }).filter((file) => basename(file) === 'main.ts');
+  const programs = list(join(dir, 'src'), { recursive: true }).filter((file) => basename(file) === 'main.ts');
   return Object.fromEntries([
     ...exported.map((entry) => [
       (entry.import ?? entry.default).slice('./dist/'.length, -'.js'.length),
@@ -61,7 +63,7 @@ async function bundle(dir) {
   // No hashes in file names, so that running processes still find the modules they load on demand.
   const { output } = await bundled.write({ dir: join(dir, 'dist'), sourcemap: true, chunkFileNames: '[name].js', codeSplitting, paths });
   const written = new Set([...output.map(({ fileName }) => fileName), ...Object.values(paths)].map((file) => join(file)));
-  for (const file of readdirSync(join(dir, 'dist'), { recursive: true }))
+  for (const file of list(join(dir, 'dist'), { recursive: true }))
     if (/\.js(\.map)?$/.test(file) && !written.has(file) && file !== 'page.js') rmSync(join(dir, 'dist', file));
 }
 
@@ -86,7 +88,7 @@ async function convertLibrary(name, file) {
 /** Writes the page of the dashboard, with its libraries and their licences, as a module that exports its script and its style. */
 async function bundlePage(dir) {
   const built = join(dir, 'dist', 'page.js');
-  const sources = readdirSync(join(dir, 'page'), { recursive: true }).map((file) => join(dir, 'page', file));
+  const sources = list(join(dir, 'page'), { recursive: true }).map((file) => join(dir, 'page', file));
   const inputs = [...sources, 'package.json', join('scripts', 'build.mjs')];
   if (existsSync(built) && inputs.every((input) => statSync(input).mtimeMs <= statSync(built).mtimeMs)) return;
   const { rolldown } = await import('rolldown');
@@ -110,7 +112,7 @@ async function bundleCommonJs(dir) {
   const entries = Object.values(read(join(dir, 'package.json')).exports).filter((entry) => entry.default?.endsWith('.cjs'));
   if (entries.length === 0) return;
   const built = join(dir, entries[0].default);
-  const modules = readdirSync(join(dir, 'dist'), { recursive: true }).filter((file) => file.endsWith('.js'));
+  const modules = list(join(dir, 'dist'), { recursive: true }).filter((file) => file.endsWith('.js'));
   const inputs = [...modules.map((file) => join(dir, 'dist', file)), 'package.json', join('scripts', 'build.mjs')];
   if (existsSync(built) && inputs.every((input) => statSync(input).mtimeMs <= statSync(built).mtimeMs)) return;
   const { rolldown } = await import('rolldown');
@@ -139,7 +141,7 @@ function licencesOf(moduleIds) {
 
 /** Returns the licence of a library, from its own file or from the end of its README. */
 function licenceIn(folder) {
-  const file = readdirSync(folder).find((name) => name.startsWith('LICENSE'));
+  const file = list(folder).find((name) => name.startsWith('LICENSE'));
   if (file !== undefined) return readFileSync(join(folder, file), 'utf8');
   const section = /^License\b.*/ms.exec(readFileSync(join(folder, 'README.md'), 'utf8'));
   if (section === null) throw new Error(`${folder} has no licence`);

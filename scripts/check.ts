@@ -1,9 +1,10 @@
 // `npm run check`: runs all static checks, then lists the failed ones. Arguments select checks by a part of their name.
 import { spawnSync } from 'node:child_process';
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
+import { listFolder } from '../packages/testkit/src/list-folder.ts';
 
 interface Part {
   readonly name: string;
@@ -39,7 +40,7 @@ function layers(): boolean {
   return ok && modules >= MODULES_MIN;
 }
 
-const publicPackages = readdirSync('packages').filter((name) => {
+const publicPackages = listFolder('packages').filter((name) => {
   const manifest = JSON.parse(readFileSync(join('packages', name, 'package.json'), 'utf8')) as { private?: boolean };
   return manifest.private !== true;
 });

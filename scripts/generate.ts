@@ -9,7 +9,7 @@
  */
 
 import { execFileSync } from 'node:child_process';
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -27,6 +27,7 @@ import {
   toBinary,
 } from '@bufbuild/protobuf';
 import { type FileDescriptorSet, FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
+import { listFolder } from '../packages/testkit/src/list-folder.ts';
 
 const root = fileURLToPath(new URL('..', import.meta.url));
 const packageDir = join(root, 'packages', 'protocol');
@@ -542,7 +543,7 @@ function outputs(): Map<string, Uint8Array> {
 
 function main(checkOnly: boolean): number {
   const wanted = outputs();
-  const stale = readdirSync(genDir)
+  const stale = listFolder(genDir)
     .map((name) => join(genDir, name))
     .filter((path) => !wanted.has(path));
   const changed = [...wanted].filter(([path, content]) => !existsSync(path) || !readFileSync(path).equals(content));

@@ -5,9 +5,10 @@
 // the manifests, which keeps the locked versions. It adds missing packages of other platforms by name, without a checksum. npm does
 // not install them on this platform.
 import { spawnSync } from 'node:child_process';
-import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { listFolder } from '../packages/testkit/src/list-folder.ts';
 
 interface Locked {
   readonly version?: string;
@@ -21,7 +22,7 @@ try {
     'package.json',
     'package-lock.json',
     '.npmrc',
-    ...readdirSync('packages').map((name) => join('packages', name, 'package.json')),
+    ...listFolder('packages').map((name) => join('packages', name, 'package.json')),
   ];
   for (const file of manifests) cpSync(file, join(dir, file));
   const npm = spawnSync('npm', ['install', '--package-lock-only', '--ignore-scripts', '--no-audit', '--loglevel=error'], {

@@ -2,9 +2,10 @@
 // The commit selects the sample, unless `--sample N` does. Arguments select parts by their name, or a part of it.
 // `--list` prints the names as JSON. Fails if no etcd is installed.
 import { execFile, spawn, spawnSync } from 'node:child_process';
-import { existsSync, readdirSync, readFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs, promisify } from 'node:util';
+import { listFolder } from '../packages/testkit/src/list-folder.ts';
 import { sampleOf } from '../packages/testkit/src/proof-size.ts';
 import { errorMessages } from './error-messages.ts';
 
@@ -56,8 +57,8 @@ const proofsInOneProcess = [...proofs, '--no-isolate'];
 const proofOfRecipe = (name: string): string => `packages/recipes/src/${name}.proof.ts`;
 
 /** Tests of `npm test` that call `repetitions`, and so run more often here. */
-const repeating = ['test', ...readdirSync('packages').map((name) => join('packages', name, 'src'))]
-  .flatMap((folder) => readdirSync(folder, { recursive: true, encoding: 'utf8' }).map((file) => join(folder, file)))
+const repeating = ['test', ...listFolder('packages').map((name) => join('packages', name, 'src'))]
+  .flatMap((folder) => listFolder(folder, { recursive: true }).map((file) => join(folder, file)))
   .filter((file) => file.endsWith('.test.ts') && readFileSync(file, 'utf8').includes('repetitions('));
 
 const isOfServer = (file: string): boolean => /^(packages\/(raft|server)|test\/network\/tls)\//.test(file);

@@ -3,10 +3,11 @@
 // With `-- https://files.example/conclave` they depend on each other at that URL instead, which pnpm 12 refuses by default.
 // With `-- --publish URL` they depend on each other by name, and are published to that registry.
 import { execFileSync, spawnSync } from 'node:child_process';
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve, sep } from 'node:path';
 import { parseArgs } from 'node:util';
+import { listFolder } from '../packages/testkit/src/list-folder.ts';
 import { withPackedLinks } from './packed-links.ts';
 
 interface Manifest {
@@ -34,7 +35,7 @@ const tag = `v${(JSON.parse(readFileSync('package.json', 'utf8')) as Manifest).v
 if (registry !== undefined && execFileSync('git', ['tag', '--list', tag, '--points-at', 'HEAD'], { encoding: 'utf8' }) === '')
   refuse(`This commit does not have the tag ${tag}. Check that tag out, or create it if this commit is the release.`);
 
-const packages = readdirSync('packages')
+const packages = listFolder('packages')
   .map((name) => ({
     dir: join('packages', name),
     manifest: JSON.parse(readFileSync(join('packages', name, 'package.json'), 'utf8')) as Manifest,
@@ -46,7 +47,7 @@ const origin = registry === undefined ? undefined : originUrl();
 const filesUrl = origin?.replace(/^git\+(.*)\.git$/, `$1/blob/${tag}`);
 
 mkdirSync(folder, { recursive: true });
-for (const name of readdirSync(folder).filter((name) => /^conclave-.*\.tgz$/.test(name))) rmSync(join(folder, name));
+for (const name of listFolder(folder).filter((name) => /^conclave-.*\.tgz$/.test(name))) rmSync(join(folder, name));
 const staging = mkdtempSync(join(tmpdir(), 'conclave-release-'));
 try {
   for (const { dir, manifest } of packages) {

@@ -56,7 +56,7 @@ function ensureBuilt() {
 
 /** Lists the examples and exits, unless `name` is one of them. */
 function ensureExample(name) {
-  const files = readdirSync(join(root, 'examples')).filter((file) => file.endsWith('.ts') && file !== 'store.ts');
+  const files = readdirSync(join(root, 'examples')).filter((file) => /^[^.].*\.ts$/.test(file) && file !== 'store.ts');
   const names = files.map((file) => file.slice(0, -'.ts'.length)).sort();
   if (names.includes(name)) return;
   const usage = `Usage: npm run example -- NAME [URL]\nExamples: ${names.join(', ')}.`;

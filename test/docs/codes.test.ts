@@ -1,13 +1,14 @@
 // Holds the pages of errors and warnings against the codes in the sources of all published packages.
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { listFolder } from '@conclave/testkit';
 import ts from 'typescript';
 import { describe, expect, test } from 'vitest';
 
-const sources = readdirSync('packages')
+const sources = listFolder('packages')
   .filter((name) => JSON.parse(readFileSync(join('packages', name, 'package.json'), 'utf8')).private !== true)
   .map((name) => join('packages', name, 'src'))
-  .flatMap((folder) => readdirSync(folder, { recursive: true, encoding: 'utf8' }).map((file) => join(folder, file)))
+  .flatMap((folder) => listFolder(folder, { recursive: true }).map((file) => join(folder, file)))
   .filter((path) => /(?<!\.test|\.test-d|\.proof)\.tsx?$/.test(path))
   .map((path) => readFileSync(path, 'utf8'));
 

@@ -1,8 +1,9 @@
 // Runs the programs in examples/ as `npm run example` does: with tsx, on the built packages.
 import { execFile } from 'node:child_process';
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
 import { allKeys } from '@conclave/sdk';
+import { listFolder } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
 import { linksOf } from './markdown.ts';
@@ -97,7 +98,7 @@ const outputs: Readonly<Record<string, readonly string[]>> = {
 const fencingProof = 'test/product/frameworks/fencing.proof.ts';
 const runnable = Object.keys(outputs);
 const names = [...runnable, 'fencing'].sort();
-const entries = readdirSync('examples').filter((entry) => !entry.startsWith('.') && !['README.md', 'tsconfig.json'].includes(entry));
+const entries = listFolder('examples').filter((entry) => !['README.md', 'tsconfig.json'].includes(entry));
 
 /** @throws unless the program exits by itself, with code 0 */
 function node(...args: string[]): Promise<{ readonly stdout: string; readonly stderr: string }> {

@@ -17,7 +17,7 @@ export function pagesIn(folder: string): readonly string[] {
   return readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
     const path = posix.join(folder, entry.name);
     if (entry.isDirectory()) return /^(\.(?!ci$).*|node_modules|dist|coverage)$/.test(entry.name) ? [] : pagesIn(path);
-    return path.endsWith('.md') ? [path] : [];
+    return /^[^.].*\.md$/.test(entry.name) ? [path] : [];
   });
 }
 

@@ -1,12 +1,13 @@
 // Without a local command of that name, npx runs a package of the registry, and our names there are not ours.
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { listFolder } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 
 const { bin, devDependencies } = JSON.parse(readFileSync('package.json', 'utf8'));
 const pages = ['docs', 'deploy', 'examples', 'packages']
-  .flatMap((folder) => readdirSync(folder, { recursive: true, encoding: 'utf8' }).map((name) => join(folder, name)))
-  .concat(readdirSync('.'))
+  .flatMap((folder) => listFolder(folder, { recursive: true }).map((name) => join(folder, name)))
+  .concat(listFolder('.'))
   .filter((path) => path.endsWith('.md') && !/node_modules|\.cache/.test(path));
 
 /** Returns the commands of a page that a registry could answer. */

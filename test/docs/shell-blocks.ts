@@ -1,7 +1,6 @@
 /** Assigns each shell block of the guides and the reference to the test that runs it. */
-import { readdirSync } from 'node:fs';
 import { basename } from 'node:path';
-import { type CodeBlock, readBlocks } from '@conclave/testkit';
+import { type CodeBlock, listFolder, readBlocks } from '@conclave/testkit';
 
 /** Tests that run all blocks of a guide and of its reference page, and fail if they leave one out. */
 export const ownTests: Readonly<Record<string, readonly string[]>> = {
@@ -56,7 +55,7 @@ export interface ShellBlock extends CodeBlock {
 }
 
 export const shellBlocks: readonly ShellBlock[] = ['docs/guides', 'docs/reference']
-  .flatMap((folder) => readdirSync(folder).map((name) => `${folder}/${name}`))
+  .flatMap((folder) => listFolder(folder).map((name) => `${folder}/${name}`))
   .flatMap((page) => readBlocks(page, ['sh']).map((block) => ({ ...block, page, topic: basename(page, '.md') })));
 
 /** Blocks that neither list names. */

@@ -1,5 +1,6 @@
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { listFolder } from '@conclave/testkit';
 import ts from 'typescript';
 import { describe, expect, it } from 'vitest';
 
@@ -38,7 +39,7 @@ describe('the raft core', () => {
   });
 
   it('uses no clock, randomness or promises of the language, and imports nothing from outside', () => {
-    const sources = readdirSync(import.meta.dirname).filter((name) => name.endsWith('.ts') && !name.endsWith('.test.ts'));
+    const sources = listFolder(import.meta.dirname).filter((name) => name.endsWith('.ts') && !name.endsWith('.test.ts'));
     expect(sources.length).toBeGreaterThan(5);
     for (const name of sources) {
       const text = readFileSync(join(import.meta.dirname, name), 'utf8');

@@ -2,8 +2,10 @@
  * Runs the scripts in ../testdata. Each block has one or more commands, a line of dashes, and the expected output. With
  * REWRITE=1 the output is written into the scripts instead. Read the difference before committing it.
  */
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
+
+import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { listFolder } from '@conclave/testkit';
 import { describe, expect, it } from 'vitest';
 import { Scenario } from '../test/scenario.ts';
 
@@ -40,7 +42,7 @@ function print(blocks: readonly Block[]): string {
 }
 
 describe('scenario', () => {
-  const scripts = readdirSync(folder).filter((name) => name.endsWith('.txt'));
+  const scripts = listFolder(folder).filter((name) => name.endsWith('.txt'));
 
   it.each(scripts)('%s', (name) => {
     const path = join(folder, name);

@@ -1,13 +1,14 @@
 // The SDK imports single files of rxjs and cockatiel, because their main entries slow down the start of every process.
 // Neither library promises these paths, so an update may move them.
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
+import { listFolder } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 
 const load: (path: string) => Record<string, unknown> = createRequire(import.meta.url);
 
-const imports = readdirSync(import.meta.dirname, { recursive: true, encoding: 'utf8' })
+const imports = listFolder(import.meta.dirname, { recursive: true })
   .filter((file) => /(?<!\.(test|test-d|proof))\.ts$/.test(file))
   .map((file) => readFileSync(join(import.meta.dirname, file), 'utf8'))
   .flatMap((source) => [...source.matchAll(/^import (?!type )([^;]*) from '((rxjs|cockatiel)[^']*)';/gm)])

@@ -47,6 +47,7 @@ export {
   type WatchEvent,
   type WatchRequest,
 } from './history.ts';
+export { listFolder } from './list-folder.ts';
 export { PeerLinks } from './net-links.ts';
 export { type ProcessFault, ProcessFaults } from './process-faults.ts';
 export { proofSize, repetitions, sampleOf } from './proof-size.ts';

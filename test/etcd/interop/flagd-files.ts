@@ -3,11 +3,11 @@
 //
 //   node --conditions=@conclave/source --import tsx test/etcd/interop/flagd-files.ts FOLDER
 import assert from 'node:assert/strict';
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { flags } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
-import { launchServer } from '@conclave/testkit';
+import { launchServer, listFolder } from '@conclave/testkit';
 import { FlagdCore } from '@openfeature/flagd-core';
 import { parse } from 'yaml';
 
@@ -28,7 +28,7 @@ function answersOf(file: unknown): unknown[] {
 
 await using server = await launchServer();
 await using client = await connect(server.address);
-for (const name of readdirSync(folder).filter((one) => /\.(json|ya?ml)$/.test(one))) {
+for (const name of listFolder(folder).filter((one) => /\.(json|ya?ml)$/.test(one))) {
   const bytes = readFileSync(join(folder, name));
   await using project = await flags(client, name);
   try {

@@ -1,8 +1,9 @@
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
+import { listFolder } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { installTools, run, tool } from './tools.ts';
 
-const workflows = readdirSync('.github/workflows').map((name) => `.github/workflows/${name}`);
+const workflows = listFolder('.github/workflows').map((name) => `.github/workflows/${name}`);
 
 test('actionlint accepts the workflows', async () => {
   await installTools(['actionlint']);

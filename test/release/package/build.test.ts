@@ -1,7 +1,8 @@
 // Tests of the built packages, which applications load.
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer } from '@conclave/server';
+import { listFolder } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { run, withModuleHook } from './program.ts';
 
@@ -32,7 +33,7 @@ test('a service that reads its settings at startup loads fewer than 30 files of 
 /** Returns the names of the classes in a folder, as `console.log` and stacks show them. */
 function classesIn(dir: string, files: RegExp): readonly string[] {
   const declared = /^\s*(?:export )?(?:abstract )?(?:(?:var|const) ([\w$]+) = )?class\b(?: (?!extends\b)([\w$]+))?/gm;
-  return readdirSync(dir, { recursive: true, encoding: 'utf8' })
+  return listFolder(dir, { recursive: true })
     .filter((file) => files.test(file))
     .flatMap((file) => [...readFileSync(join(dir, file), 'utf8').matchAll(declared)])
     .map(([, variable, own]) => own ?? variable ?? '')

@@ -1,5 +1,6 @@
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { listFolder } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 
 const dist = join('packages', 'recipes', 'dist');
@@ -10,7 +11,7 @@ function sourcesOf(entry: string): string[] {
   for (const file of files)
     for (const [, imported = ''] of readFileSync(join(dist, file), 'utf8').matchAll(/^(?:import|export) .*"\.\/(.+)";$/gm))
       files.add(imported);
-  const maps = readdirSync(dist).filter((file) => file.endsWith('.js.map') && files.has(file.slice(0, -'.map'.length)));
+  const maps = listFolder(dist).filter((file) => file.endsWith('.js.map') && files.has(file.slice(0, -'.map'.length)));
   return maps.flatMap((file) => JSON.parse(readFileSync(join(dist, file), 'utf8')).sources as string[]);
 }
 
@@ -25,9 +26,9 @@ test('the main entry of the recipes loads nothing of the kit', () => {
 });
 
 test('no built package declares a variable with `using`, which Node 20 cannot parse', () => {
-  const folders = readdirSync('packages')
+  const folders = listFolder('packages')
     .filter((name) => name !== 'testkit')
     .map((name) => join('packages', name, 'dist'));
-  const files = folders.flatMap((folder) => readdirSync(folder, { recursive: true }).map((file) => join(folder, `${file}`)));
+  const files = folders.flatMap((folder) => listFolder(folder, { recursive: true }).map((file) => join(folder, `${file}`)));
   expect(files.filter((file) => file.endsWith('.js') && /^\s*(await )?using \w+ =/m.test(readFileSync(file, 'utf8')))).toEqual([]);
 });

@@ -1,12 +1,11 @@
-import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { blocksOf } from '@conclave/testkit';
+import { blocksOf, listFolder } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { isBackupCommand, parseBackupCommand } from './backup-commands.ts';
 import { parseConfig } from './config.ts';
 
 const pages = ['README.md', join('packages', 'server', 'README.md')];
-for (const folder of ['guides', 'reference']) pages.push(...readdirSync(join('docs', folder)).map((name) => join('docs', folder, name)));
+for (const folder of ['guides', 'reference']) pages.push(...listFolder(join('docs', folder)).map((name) => join('docs', folder, name)));
 
 /** Commands that start a server, from the code blocks of the documentation, with continued lines joined. */
 const commands = pages.flatMap((page) => {

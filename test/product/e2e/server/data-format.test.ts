@@ -1,17 +1,17 @@
 // Opens data dirs that earlier releases wrote. `testdata/README.md` explains how they were made.
-import { mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { gunzipSync } from 'node:zlib';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { ScratchDir } from '@conclave/testkit';
+import { listFolder, ScratchDir } from '@conclave/testkit';
 import { expect, it } from 'vitest';
 import { type StoredContent, storedContent } from './stored-content.ts';
 
 const testdata = join(import.meta.dirname, 'testdata');
 
 function unpack(folder: string, dataDir: string): void {
-  for (const file of readdirSync(folder, { recursive: true, encoding: 'utf8' })) {
+  for (const file of listFolder(folder, { recursive: true })) {
     if (!file.endsWith('.gz')) continue;
     const path = join(dataDir, file.slice(0, -'.gz'.length));
     mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
