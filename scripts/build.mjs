@@ -6,6 +6,7 @@ import { existsSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync 
 import { builtinModules, createRequire } from 'node:module';
 import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { writeForwardingPackages } from './forwarding-packages.mjs';
 
 process.chdir(fileURLToPath(new URL('..', import.meta.url)));
 const tsc = join('node_modules', '@typescript', 'native', 'bin', 'tsc');
@@ -29,6 +30,7 @@ for (const name of list('packages')) {
 }
 await bundlePage(join('packages', 'dashboard'));
 for (const name of list('packages')) await bundleCommonJs(join('packages', name));
+writeForwardingPackages();
 
 /** Compares the bundle's age with tsc's build info, which changes with every source file. */
 function isOutdated(dir) {
