@@ -1,5 +1,5 @@
 // `npm run release`: writes a tarball of each package to `.cache/release`, for package managers that cannot install the packages
-// from the root package (pnpm, yarn). The packages are each other's peers, so a project adds all that it needs.
+// from the root package (Bun, yarn 1). The packages are each other's peers, so a project adds all that it needs.
 // With `-- https://files.example/conclave` they depend on each other at that URL instead, which pnpm 12 refuses by default.
 // With `-- --publish URL` they depend on each other by name, and are published to that registry.
 import { execFileSync, spawnSync } from 'node:child_process';

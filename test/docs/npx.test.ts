@@ -20,7 +20,9 @@ function lookupsOf(text: string): readonly string[] {
     const isPlaced = /\bin (a|the) clone\b|npm install (--\S+ )?\S*\/conclave|README\.md#install\)/i.test(text.slice(0, match.index));
     return !(Object.hasOwn(bin, name) && isPlaced);
   });
-  const installs = text.matchAll(/\b(?:npm (?:install|i)|(?:pnpm|yarn) add)(?: [^\s`]+)*? (?:@conclave\/|conclave(?![\w-]*-\d))[^\s`]*/g);
+  const installs = text.matchAll(
+    /\b(?:npm (?:install|i)|(?:pnpm|yarn) add)(?: [^\s`]+)*? (?:@conclave\/(?!\w+@link:)|conclave(?![\w-]*-\d|@<source>))[^\s`]*/g,
+  );
   return [...runs, ...installs].map(([whole]) => whole);
 }
 
@@ -36,4 +38,6 @@ test.each([
   'In a clone, run pnpm dlx conclave',
   'npm install --global conclave',
   'yarn add zod @conclave/sdk',
+  'yarn add conclave@$SOURCE',
+  'pnpm add conclave@<source> @conclave/sdk',
 ])('takes "%s" for a look-up', (text) => expect(lookupsOf(text)).toHaveLength(1));

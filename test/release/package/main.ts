@@ -1,27 +1,28 @@
 // `npm run package`: installs the package into empty projects, from the git URL and from the packed file, and follows the README
-// and the guide to embedding there; and from the release tarballs with pnpm, as the guide says.
+// and the guide to embedding there. Installs and updates it with npm, pnpm and yarn, as the guide says.
 // Also follows the README in a fresh clone. `-- --nodes 20,22,24,26` repeats it with each of these Node versions, and adds
-// yarn, an older pnpm, npm 10, 11 and 12, and the guide to other stacks.
-import { deepEqual, equal, match } from 'node:assert/strict';
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
-import { createRequire } from 'node:module';
+// older package managers, and the guide to other stacks.
+import { deepEqual, match } from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
-import { BlockChecklist, readBlocks, sampleOf } from '@conclave/testkit';
+import { sampleOf } from '@conclave/testkit';
+import { conclaveVersion } from '@conclave/wire';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { checkOtherStacks } from './other-stacks.ts';
 import { run } from './program.ts';
 import { checkPrometheus } from './prometheus.ts';
+import { checkReadmePrograms, readmeLibraries } from './readme-programs.ts';
 import { checkRelease, checkReleaseAtUrl } from './releases.ts';
+import { checkUpdates, managers, type SourceKind } from './updates.ts';
 
 const { values } = parseArgs({ options: { nodes: { type: 'string' } } });
 const checkout = resolve('.');
 const home = mkdtempSync(join(tmpdir(), 'conclave-package-'));
 const fromGit = /^npm install (--allow-git=\w+ git\S*\/path\/to\/conclave)\s/m.exec(readFileSync('README.md', 'utf8'))?.[1] ?? '';
 const gitWords = fromGit.replace('/path/to/conclave', checkout).split(' ');
-const fromFile = /^npm install (\/path\/to\/conclave\/\S*)/m.exec(readFileSync('docs/guides/installing.md', 'utf8'))?.[1] ?? '';
 
 const failed: string[] = [];
 const say = (line: string): void => void process.stdout.write(`${line}\n`);
@@ -64,6 +65,11 @@ async function checkByNpx(dir: string): Promise<void> {
   if (/^npm http .*\/conclave\b/m.test(output)) throw new Error(`npx has looked the name up:\n${output}`);
 }
 
+const packed = check('npm pack', async () => {
+  await run('npm', ['pack', '--silent', '--pack-destination', home], { cwd: checkout });
+  return join(home, `conclave-${conclaveVersion}.tgz`);
+});
+
 async function checkClone(): Promise<void> {
   const dir = join(home, 'clone');
   await check('git clone', () => run('git', ['clone', '--quiet', checkout, dir]));
@@ -83,28 +89,17 @@ async function checkGit(): Promise<void> {
   await check('from git: conclave-server --version', () => checkCommand(dir));
   await check('from git: conclave dev, its page and a lock', () => checkByNpx(dir));
   await check('from git: the first program', () => checkFirstProgram({ dir, node: [process.execPath] }));
-}
-
-/** Follows the README with a major version of npm, on Node 24, which all of them support. */
-async function checkGitWith(version: number): Promise<void> {
-  const tools = project(`npm-${version}-tools`);
-  const dir = project(`npm-${version}`);
-  await check(`npm ${version}: npm install ${fromGit}`, async () => {
-    await npm(tools, 'install', `npm@${version}`, 'node@24');
-    const path = `PATH=${join(tools, 'node_modules', '.bin')}:${process.env['PATH']}`;
-    await run('env', [path, 'npm', 'install', ...gitWords], { cwd: dir });
-    await checkFirstMinutes(dir, ['env', path, 'npx', '--yes=false']);
+  await check("from git: the README's programs", async () => {
+    await npm(dir, 'install', ...readmeLibraries);
+    await checkReadmePrograms(dir);
   });
 }
 
 async function checkFile(): Promise<void> {
   const dir = project('from-file');
-  const file = await check('npm pack', async () => {
-    await run('npm', ['pack', '--silent', '--pack-destination', home], { cwd: checkout });
-    return join(home, fromFile.replace('/path/to/conclave/', ''));
-  });
+  const file = await packed;
   await check('the contents of the file', async () => checkContents(await run('tar', ['tzf', file])));
-  await check(`npm install ${fromFile}`, () => npm(dir, 'install', file, 'jest@30'));
+  await check('npm install of the file', () => npm(dir, 'install', file, 'jest@30', 'fastify@5'));
   await check('from the file: conclave-server --version', () => checkCommand(dir));
   await check('from the file: conclave dev, its page and a lock', () => checkByNpx(dir));
   for (const kind of ['nodenext', 'bundler', 'commonjs'] as const) await check(`strict TypeScript, ${kind}`, () => checkTypes(dir, kind));
@@ -121,33 +116,7 @@ async function checkFile(): Promise<void> {
     await check(`Node ${version}: Vitest`, () => checkRunner(dir, node, 'vitest'));
     await check(`Node ${version}: Jest`, () => checkRunner(dir, node, 'jest'));
   }
-  await check('an update from a version with other dependencies', () => checkUpdate(file));
   if (values.nodes !== undefined) await checkOtherStacks(home, file, check);
-}
-
-/** Follows the guide to updating. The old version is this one, with an earlier release of a dependency. */
-async function checkUpdate(file: string): Promise<void> {
-  const dir = project('update');
-  const { croner } = JSON.parse(readFileSync('package.json', 'utf8')).dependencies;
-  await run('tar', ['xzf', file], { cwd: dir });
-  for (const manifest of ['package.json', 'packages/recipes/package.json'].map((path) => join(dir, 'package', path)))
-    writeFileSync(manifest, readFileSync(manifest, 'utf8').replace(`"croner": "${croner}"`, '"croner": "11.1.0"'));
-  await run('tar', ['czf', 'old.tgz', 'package'], { cwd: dir });
-  const importer = join(dir, 'node_modules/conclave/packages/recipes/package.json');
-  const installed = (): string => {
-    const folders = createRequire(importer).resolve.paths('croner') ?? [];
-    const manifest = folders.map((folder) => join(folder, 'croner/package.json')).find(existsSync) ?? '';
-    return JSON.parse(readFileSync(manifest, 'utf8')).version;
-  };
-  await npm(dir, 'install', './old.tgz');
-  equal(installed(), '11.1.0');
-  const steps = new BlockChecklist(readBlocks('docs/guides/installing.md', ['sh'])).below('Updating');
-  for (const line of steps.trim().split('\n')) {
-    const [, ...words] = line.split(' ');
-    await npm(dir, ...words.map((word) => (word === fromFile ? file : word)));
-  }
-  equal(installed(), croner);
-  await checkCommand(dir);
 }
 
 function checkContents(listing: string): void {
@@ -174,6 +143,22 @@ void isServed('unit-data').then((is) => {
 });
 `;
 
+/** Needs types through the forwarding packages: an inferred one in a declaration, a default export, and an augmented interface. */
+const typed = `import conclave, { type Settings } from '@conclave/frameworks/fastify';
+import { connect } from '@conclave/sdk';
+import Fastify from 'fastify';
+
+declare module '@conclave/frameworks/fastify' {
+  interface Settings {
+    limit: number;
+  }
+}
+
+export const open = () => connect('127.0.0.1:2379');
+export const limitOf = (settings: Settings): number => settings.limit;
+export const limit = (): number => Fastify().register(conclave).conclave.settings.value.limit;
+`;
+
 /**
  * Compiler options by kind of project. CommonJS projects with older compilers find types through `main`, which only TypeScript up
  * to 6 supports.
@@ -187,11 +172,14 @@ const resolutions = {
 async function checkTypes(dir: string, kind: keyof typeof resolutions): Promise<void> {
   writeFileSync(join(dir, 'first.mts'), firstProgram);
   writeFileSync(join(dir, 'unit.ts'), unit);
-  const compilerOptions = { strict: true, target: 'es2023', types: ['node'], ...resolutions[kind], rootDir: '.', outDir: kind };
-  const files = kind === 'commonjs' ? ['unit.ts'] : ['first.mts', 'unit.ts'];
+  writeFileSync(join(dir, 'typed.ts'), typed);
+  const common = { strict: true, declaration: true, target: 'es2023', types: ['node'], rootDir: '.' };
+  const compilerOptions = { ...common, ...resolutions[kind], outDir: kind };
+  const files = ['unit.ts', 'typed.ts', ...(kind === 'commonjs' ? [] : ['first.mts'])];
   writeFileSync(join(dir, 'tsconfig.json'), JSON.stringify({ compilerOptions, files }));
   const compiler = kind === 'commonjs' ? join('typescript', 'bin', 'tsc6') : join('@typescript', 'native', 'bin', 'tsc');
   await run(process.execPath, [join(checkout, 'node_modules', compiler)], { cwd: dir });
+  match(readFileSync(join(dir, kind, 'typed.d.ts'), 'utf8'), /import\("@conclave\/sdk"[^)]*\)\.Client/);
 }
 
 async function checkRunner(dir: string, node: string, runner: 'vitest' | 'jest'): Promise<void> {
@@ -225,6 +213,14 @@ async function checkReleases(): Promise<void> {
   await check('release tarballs at a URL with pnpm 10', () => checkReleaseAtUrl(home));
 }
 
+async function checkUpdatesFrom(kind: SourceKind): Promise<void> {
+  const file = await packed;
+  // A sample takes different managers for the two kinds.
+  // `check` reports a failure, and the other managers are still worth trying.
+  for (const tool of sampleOf(kind === 'git' ? managers.toReversed() : managers, 1))
+    await checkUpdates({ home, file, kind, tool, check }).catch((error: unknown) => failed.push(`${tool} from ${kind}: ${error}`));
+}
+
 /** Returns the paths of the Node versions given by `--nodes`, installed from npm. Default: the current Node. */
 async function nodes(): Promise<readonly string[]> {
   if (values.nodes === undefined) return [process.execPath];
@@ -240,7 +236,7 @@ async function nodes(): Promise<readonly string[]> {
 try {
   const parts = [checkFile, ...sampleOf([checkGit, checkClone, checkReleases], 1)].map((part) => part());
   await Promise.allSettled(parts);
-  if (values.nodes !== undefined) await Promise.allSettled([10, 11, 12].map(checkGitWith));
+  await Promise.allSettled((['tarball', 'git'] as const).map(checkUpdatesFrom));
 } finally {
   rmSync(home, { recursive: true, force: true });
 }

@@ -1,0 +1,30 @@
+import { equal, match } from 'node:assert/strict';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { startServer } from '@conclave/server';
+import { blocksOf } from '@conclave/testkit';
+import { Program, run } from './program.ts';
+
+const [, installs = ''] = /Save it as `app.mts`, install (.*?)and run/s.exec(readFileSync('README.md', 'utf8')) ?? [];
+
+/** Packages that the README's programs need beside Conclave. */
+export const readmeLibraries: readonly string[] = [...installs.matchAll(/`(\S+)`/g)].map(([, name = '']) => name);
+
+/** Pastes the README's examples into its first program, as it says, and runs that and the worker in a project. */
+export async function checkReadmePrograms(dir: string): Promise<void> {
+  const [first = '', ...later] = blocksOf('README.md', ['ts']);
+  const isWorker = (code: string): boolean => code.includes('127.0.0.1:2379');
+  const pasted = later.filter((code) => !isWorker(code)).join('\n');
+  writeFileSync(
+    join(dir, 'app.mts'),
+    first.replace('await client.close();', (close) => `${pasted}\n${close}`),
+  );
+  const output = await run(process.execPath, ['--import', 'tsx', 'app.mts'], { cwd: dir });
+  match(output, /^true$.*^leading true$.*^127\.0\.0\.1:8080$.*^limit 10$.*^ada true$/ms);
+
+  await using server = await startServer({ listen: '127.0.0.1:0' });
+  writeFileSync(join(dir, 'worker.mts'), later.filter(isWorker).join('').replace('127.0.0.1:2379', `${server.endpoints[0]}`));
+  const worker = new Program([process.execPath, '--import', 'tsx', 'worker.mts'], dir);
+  await worker.says(/sending mail/).finally(() => worker.end());
+  equal(await worker.exited, 0, worker.output);
+}
