@@ -48,6 +48,7 @@ export {
   type WatchRequest,
 } from './history.ts';
 export { listFolder } from './list-folder.ts';
+export { lmdbPageBytes } from './lmdb-page-bytes.ts';
 export { PeerLinks } from './net-links.ts';
 export { type ProcessFault, ProcessFaults } from './process-faults.ts';
 export { proofSize, repetitions, sampleOf } from './proof-size.ts';

@@ -16,7 +16,7 @@ import {
 import { connect } from '@conclave/sdk';
 import { VirtualRuntime } from '@conclave/testing';
 import { SimulatedDisk } from '@conclave/testing/simulation';
-import { ScratchDir, systemHas } from '@conclave/testkit';
+import { lmdbPageBytes, ScratchDir, systemHas } from '@conclave/testkit';
 import { type CallEnd, type Connection, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterEach, expect, test, vi } from 'vitest';
@@ -289,14 +289,16 @@ test('warns about unknown options and suggests the right ones', async () => {
 });
 
 test.runIf(systemHas('posix'))(
-  'with a quota of 52 KiB, accepts writes again after a compaction, a defragmentation and a disarmed alarm',
+  'with a quota of 13 pages, accepts writes again after a compaction, a defragmentation and a disarmed alarm',
   async () => {
     using dir = new ScratchDir('small-quota');
-    await using server = await startServer({ dataDir: dir.path, quotaBackendBytes: 52 * 1024, log: false });
+    await (await startServer({ dataDir: dir.path, log: false })).close();
+    const pageBytes = lmdbPageBytes(dir.path);
+    await using server = await startServer({ dataDir: dir.path, quotaBackendBytes: 13 * pageBytes, log: false });
     await using client = await connect({ endpoints: server.name, transport: server.transport });
     let { revision } = await client.put('small', 'x');
     const fill = async (): Promise<never> => {
-      for (;;) ({ revision } = await client.put('large', 'x'.repeat(4096)));
+      for (;;) ({ revision } = await client.put('large', 'x'.repeat(pageBytes)));
     };
     await expect(fill()).rejects.toMatchObject({ code: 'no-space' });
     await client.compact(revision, { physical: true });

@@ -21,7 +21,7 @@ import { pathToFileURL } from 'node:url';
 import { inspect } from 'node:util';
 import { Worker } from 'node:worker_threads';
 import { Random } from '@conclave/testing';
-import { eventually, systemHas } from '@conclave/testkit';
+import { eventually, lmdbPageBytes, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { type Change, type Row, tables } from './backend.ts';
@@ -312,8 +312,10 @@ test('reads the earlier rows until a commit has resolved, also in a view that op
 
 test('keeps freed pages from being reused only while a view is open', async () => {
   const backend = openBackend();
+  // The reserve at the end of the file is counted in pages, so the rows must grow with them.
+  const rows = rowsOf(100, lmdbPageBytes(path) / 4 - 24);
   const rewrite = async (times: number): Promise<number> => {
-    for (let time = 0; time < times; time++) await backend.commit({ rows: rowsOf(100, 1000) });
+    for (let time = 0; time < times; time++) await backend.commit({ rows });
     return backend.size().total;
   };
   const before = await rewrite(10);
@@ -391,11 +393,14 @@ describe.runIf(systemHas('mounts'))('LMDB on a full disk', () => {
   test('refuses a commit before the engine begins it, and accepts it once there is space', async () => {
     const backend = smallBackend();
     await backend.commit({ rows: rowsOf(10, 10) });
-    await expect(backend.commit({ rows: rowsOf(1000, 4000) })).rejects.toMatchObject({ code: 'ENOSPC' });
+    // Each value fills a page of its own. Rows that share pages need more room, because they may split them.
+    const pageBytes = lmdbPageBytes(mounted);
+    const rows = rowsOf((4 << 20) / pageBytes, pageBytes - 96);
+    await expect(backend.commit({ rows })).rejects.toMatchObject({ code: 'ENOSPC' });
     expect(backend.count('head')).toBe(10);
     resize('20m');
-    await backend.commit({ rows: rowsOf(1000, 4000) });
-    expect(backend.count('head')).toBe(1000);
+    await backend.commit({ rows });
+    expect(backend.count('head')).toBe(rows.length);
     await backend.close();
   });
 

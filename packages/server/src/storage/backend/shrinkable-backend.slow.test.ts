@@ -2,7 +2,7 @@ import { execFileSync } from 'node:child_process';
 import { cpSync, existsSync, readdirSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Random } from '@conclave/testing';
-import { eventually, ScratchDir, systemHas } from '@conclave/testkit';
+import { eventually, lmdbPageBytes, ScratchDir, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { type Backend, type Change, type Changes, tables } from './backend.ts';
@@ -86,10 +86,12 @@ describe.runIf(systemHas('posix'))('defragmentation', () => {
       await backend.commit(changes);
       await model.commit(changes);
     };
-    await commit({ rows: rowsOf(80, Buffer.alloc(100_000)) });
+    // Even a file with few rows takes some dozens of pages, so all sizes grow with the page.
+    const scale = lmdbPageBytes(path) / 4096;
+    await commit({ rows: rowsOf(80, Buffer.alloc(100_000 * scale)) });
     await commit({ rows: rowsOf(80, undefined) });
     await commit(randomChanges(random, 400));
-    expect(backend.size().total).toBeGreaterThan(8_000_000);
+    expect(backend.size().total).toBeGreaterThan(8_000_000 * scale);
     const view = backend.view();
     const viewed = contentOf(model);
     let isDone = false;
@@ -101,7 +103,7 @@ describe.runIf(systemHas('posix'))('defragmentation', () => {
       expect(contentOf(backend)).toEqual(contentOf(model));
     }
     await done;
-    expect(backend.size().total).toBeLessThan(2_000_000);
+    expect(backend.size().total).toBeLessThan(2_000_000 * scale);
     expect(contentOf(view)).toEqual(viewed);
     await backend.close();
     expect(() => contentOf(view)).toThrow('the view is closed');
