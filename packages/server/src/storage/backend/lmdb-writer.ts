@@ -64,6 +64,15 @@ interface Chunk {
   readonly length: number;
 }
 
+interface TreeStats {
+  /** Bytes. A file keeps the page size of the machine that created it: 4 KiB on most, 16 KiB on Apple silicon, up to 64 KiB. */
+  readonly pageSize: number;
+  readonly entryCount: number;
+  readonly treeDepth: number;
+  readonly treeBranchPageCount: number;
+  readonly treeLeafPageCount: number;
+}
+
 export const rowHeaderBytes = 8;
 export const checksumBytes = 4;
 export const deleteFlag = 1;
@@ -217,7 +226,16 @@ export function writerProgram(): void {
     /** Rows that may be moved. Each deleted row adds 2.5, which keeps the pages about two thirds full. */
     credit: 0,
 
-    /** Returns the committed rows to move, in order: runs of some hundred that begin at a deleted row. */
+    /**
+     * Returns the credit with which a run begins. A run leaves a partly filled page at each end, so it must span many pages. Larger
+     * pages need longer runs for that, unless the rows are larger too.
+     */
+    runCredit({ pageSize, entryCount, treeLeafPageCount }: TreeStats): number {
+      const rowsPerPage = entryCount / Math.max(1, treeLeafPageCount);
+      return Math.max(256, Math.min(24 * rowsPerPage, pageSize / 16));
+    },
+
+    /** Returns the committed rows to move, in order: runs of hundreds or more that begin at a deleted row. */
     neighbours(): { readonly key: string; readonly stored: Uint8Array }[] {
       const deleted: string[] = [];
       const written: [ArrayBuffer, number, number][] = [];
@@ -233,18 +251,22 @@ export function writerProgram(): void {
       const moved: { key: string; stored: Uint8Array }[] = [];
       let passed = '';
       root.resetReadTxn();
+      const tree = store.getStats() as TreeStats;
+      const runCredit = refill.runCredit(tree);
+      // A larger value has its own pages. A row in a leaf takes at most half of it, with its key and the headers.
+      const largeBytes = tree.pageSize / 2 - 148;
       for (const start of deleted) {
-        refill.credit = Math.min(512, refill.credit + 2.5);
-        if (refill.credit < 256 || start <= passed) continue;
+        refill.credit = Math.min(2 * runCredit, refill.credit + 2.5);
+        if (refill.credit < runCredit || start <= passed) continue;
         // Above every key, in case the run reaches the end.
         passed = '\u0100';
         for (const key of store.getKeys({ start: Buffer.from(start, 'latin1'), end })) {
           const text = Buffer.prototype.latin1Slice.call(key, 0, key.length);
           if (changed.has(text)) continue;
           const stored = store.getBinaryFast(key)!;
-          // A large value has its own pages.
-          if (stored.length < 1900 && key.length < 64) moved.push({ key: text, stored: Buffer.from(stored.subarray(0, stored.length)) });
-          refill.credit -= 1 + stored.length / 4096;
+          if (stored.length < largeBytes && key.length < 64)
+            moved.push({ key: text, stored: Buffer.from(stored.subarray(0, stored.length)) });
+          refill.credit -= 1 + stored.length / tree.pageSize;
           if (refill.credit > 0) continue;
           passed = text;
           break;
@@ -310,7 +332,7 @@ export function writerProgram(): void {
       for (const [table, { rows: count, inLeaves, inOwnPages }] of totals.entries()) {
         if (count === 0) continue;
         const isEmptied = rows.isEmptied(table);
-        const tree = stores[table]!.getStats() as { treeDepth: number; treeLeafPageCount: number; treeBranchPageCount: number };
+        const tree = stores[table]!.getStats() as TreeStats;
         const filled = Math.ceil(inLeaves / pageBytes);
         // A changed row copies its leaf, and a deleted one also a neighbour. An added row may split its leaf. The same happens
         // to the branches up to the root.

@@ -23,10 +23,11 @@ import { Worker } from 'node:worker_threads';
 import { Random } from '@conclave/testing';
 import { eventually, lmdbPageBytes, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
+import { open } from 'lmdb';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { type Change, type Row, tables } from './backend.ts';
 import { ChunkPacker } from './chunk-packer.ts';
-import { LmdbBackend } from './lmdb.ts';
+import { environment, LmdbBackend } from './lmdb.ts';
 import { type WriterData, type WriterRequest, writerProgram } from './lmdb-writer.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
 
@@ -336,23 +337,31 @@ test('keeps freed pages from being reused only while a view is open', async () =
   await backend.close();
 });
 
-test.skipIf(statfsSync(tmpdir()).bavail * statfsSync(tmpdir()).bsize < 2 ** 31).each([2, 10])(
-  'keeps the pages of log well filled when one row in %d is replaced again and again',
-  async (share) => {
+test.skipIf(statfsSync(tmpdir()).bavail * statfsSync(tmpdir()).bsize < 2 ** 31).each([
+  { pageKib: 4, valueBytes: 300, count: 10_000, share: 2 },
+  { pageKib: 4, valueBytes: 300, count: 10_000, share: 10 },
+  { pageKib: 16, valueBytes: 3_000, count: 2_000, share: 2 },
+  { pageKib: 64, valueBytes: 300, count: 10_000, share: 10 },
+  { pageKib: 64, valueBytes: 12_000, count: 1_300, share: 10 },
+])(
+  'keeps pages of $pageKib KiB well filled with values of $valueBytes bytes when one row of log in $share is replaced again and again',
+  async ({ pageKib, valueBytes, count, share }) => {
+    await open(path, { ...environment, pageSize: pageKib << 10 }).close();
+    expect(lmdbPageBytes(path)).toBe(pageKib << 10);
     const random = new Random(share);
-    const rowAt = (number: number): Change => ({ table: 'log', key: key(number), value: new Uint8Array(300).fill(number) });
-    let live = Array.from({ length: 10_000 }, (_, number) => number);
+    const rowAt = (number: number): Change => ({ table: 'log', key: key(number), value: new Uint8Array(valueBytes).fill(number) });
+    let live = Array.from({ length: count }, (_, number) => number);
     const backend = openBackend();
     await backend.commit({ rows: live.map(rowAt) });
     const full = backend.size().inUse;
     for (let round = 0; round < 2 * share; round++) {
       const removed = new Set(live.filter(() => random.chance(1 / share)));
-      const added = Array.from(removed, (_, at) => 10_000 * (round + 1) + at);
+      const added = Array.from(removed, (_, at) => count * (round + 1) + at);
       const deletions = Array.from(removed, (number): Change => ({ table: 'log', key: key(number), value: undefined }));
       await backend.commit({ rows: [...deletions, ...added.map(rowAt)] });
       live = [...live.filter((number) => !removed.has(number)), ...added];
     }
-    const stored = Array.from(backend.scan('log', emptyKey, undefined), (row) => `${row.key.join()} ${row.value[299]}`);
+    const stored = Array.from(backend.scan('log', emptyKey, undefined), (row) => `${row.key.join()} ${row.value[valueBytes - 1]}`);
     expect(stored).toEqual(live.map((number) => `${key(number).join()} ${number % 256}`));
     expect(backend.size().inUse / full).toBeLessThan(1.55);
     await backend.close();
