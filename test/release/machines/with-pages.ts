@@ -1,0 +1,8 @@
+import { fileURLToPath } from 'node:url';
+
+const preload = fileURLToPath(new URL('page-size.cjs', import.meta.url));
+
+/** Returns the environment variables with which a process and its children create databases with pages of this size. */
+export function withPages(pageBytes: number): Record<string, string> {
+  return { LMDB_PAGE_BYTES: `${pageBytes}`, NODE_OPTIONS: `--require ${JSON.stringify(preload)}` };
+}
