@@ -29,7 +29,7 @@ beforeAll(async () => {
   const backend = new LmdbBackend({ path: intact, runtime });
   await backend.commit({
     rows: [
-      ...numbers.flatMap((n) => [row('head', `lock ${n}/a`, `holder ${n}`), row('log', `event ${n}`, `${n} happened`.padEnd(60))]),
+      ...numbers.flatMap((n) => [row('head', `lock ${n}/a`, `holder ${n}`), row('log', `event ${n}`, `${n} happened`.padEnd(150))]),
       row('head', '\0', ''),
       row('head', 'long'.repeat(2000), 'large'.repeat(20_000)),
       { table: 'local', key: incarnationKey, value: encodeIndex(5) },
@@ -244,23 +244,30 @@ test('fails a read that meets a circle of branches', async () => {
   await backend.close();
 });
 
-/** Changes the root page of the list of free pages. */
-function spoilFreeList(change: (page: Buffer) => void): void {
+/** Receives the root page of the list of free pages, and the number of a leaf of `log`. */
+type FreeListChange = (page: Buffer, usedPage: bigint) => void;
+
+function spoilFreeList(change: FreeListChange): void {
   const file = readFileSync(join(path, 'data.mdb'));
   const pageBytes = file.readUInt32LE(48);
   const header = file.readUInt32LE(152) > file.readUInt32LE(pageBytes + 152) ? 0 : pageBytes;
   const root = file.readUInt32LE(header + 88);
-  change(file.subarray(root * pageBytes, (root + 1) * pageBytes));
+  const usedPage = BigInt(Math.floor(file.indexOf('1000 happened') / pageBytes));
+  change(file.subarray(root * pageBytes, (root + 1) * pageBytes), usedPage);
   writeFileSync(join(path, 'data.mdb'), file);
 }
 
 const firstList = (page: Buffer): number => 24 + page.readUInt16LE(24) + 16;
 
-test.for<[string, (page: Buffer) => void, RegExp]>([
+test.for<[string, FreeListChange, RegExp]>([
   ['is of a future transaction', (page) => page.writeUInt8(1, 12), /newer than the last commit/],
   ['is longer than its row', (page) => page.writeUInt32LE(1 << 28, firstList(page)), /invalid row/],
   ['names a page beyond the end', (page) => page.writeBigUInt64LE(1n << 40n, firstList(page) + 8), /invalid page/],
-  ['names a page in use', (page) => page.writeBigUInt64LE(20n, firstList(page) + 8), /page 20 that is listed as free/],
+  [
+    'names a page in use',
+    (page, usedPage) => page.writeBigUInt64LE(usedPage, firstList(page) + 8),
+    /log has a page \d+ that is listed as free/,
+  ],
 ])('refuses to open a file whose list of free pages %s', ([, change, message]) => {
   spoilFreeList(change);
   expect(() => new LmdbBackend({ path, runtime })).toThrow(damage(message));

@@ -93,7 +93,8 @@ describe('damaged LMDB file', () => {
   let sound: Buffer | undefined;
   const soundFile = async (): Promise<Buffer> => {
     await fill(rowsOf(1000, 2000));
-    return readFileSync(fileOf());
+    // Leaves out the reserve, whose loss is no damage.
+    return readFileSync(fileOf()).subarray(0, endOfPages(fileOf()));
   };
 
   const cases: [string, (file: Buffer) => Uint8Array][] = [
@@ -395,7 +396,7 @@ describe.runIf(systemHas('mounts'))('LMDB on a full disk', () => {
   beforeEach(() => {
     mounted = join(path, 'small');
     mkdirSync(mounted);
-    execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=2m', 'tmpfs', mounted]);
+    execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=3m', 'tmpfs', mounted]);
   });
   afterEach(() => void execFileSync('umount', ['--lazy', mounted]));
 

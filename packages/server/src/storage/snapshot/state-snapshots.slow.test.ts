@@ -238,8 +238,9 @@ describe('reading a snapshot', () => {
     }
     const file = join(path, 'data.mdb');
     const stored = readFileSync(file);
-    const value = stored.indexOf('w'.repeat(15_000));
-    stored[value + 7_000] = 0;
+    const value = 'w'.repeat(15_000);
+    // A page that was split or replaced may still have a copy.
+    for (let at = stored.indexOf(value); at >= 0; at = stored.indexOf(value, at + value.length)) stored[at + 7_000] = 0;
     const backend = openLmdb();
     writeFileSync(file, stored, { flag: 'r+' });
     const failures: Error[] = [];
