@@ -178,6 +178,8 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       args: [...onSources, 'test/release/promise/main.ts'],
       whole: [...onSources, 'test/release/promise/main.ts', '--whole'],
     },
+    // The emulated tour misses its deadlines beside another part.
+    { name: 'arm', args: proofs, paths: ['test/release/machines/arm.proof.ts'], installs: true, isLong: true },
   ],
   large: [
     { name: 'store', args: proofs, paths: ['test/faults/store/'] },

@@ -128,6 +128,8 @@ export class ServeMachine implements AsyncDisposable {
   readonly peersFile: string;
   /** Command of another release, for the next start. */
   script: string | undefined;
+  /** Program that replaces the running Node, for the next start. */
+  node: string | undefined;
   readonly #options: MachineOptions;
   #process: RunningProcess | undefined;
   #isRunning = false;
@@ -199,7 +201,7 @@ export class ServeMachine implements AsyncDisposable {
       environment: this.#options.environment,
       choosePort: () => Promise.resolve(this.#options.port),
       command: (_dataDir: string, _port: number, flags: readonly string[]) => [
-        process.execPath,
+        this.node ?? process.execPath,
         this.script ?? conclaveScript,
         'serve',
         ...own,
