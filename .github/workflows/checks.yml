@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [macos-latest, windows-latest]
+        os: [macos-latest, windows-latest, ubuntu-24.04-arm]
         node: ["20.19.0", "26"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
