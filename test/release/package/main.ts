@@ -156,7 +156,7 @@ declare module '@conclave/frameworks/fastify' {
 
 export const open = () => connect('127.0.0.1:2379');
 export const limitOf = (settings: Settings): number => settings.limit;
-export const limit = (): number => Fastify().register(conclave).conclave.settings.value.limit;
+export const limit = (): number => Fastify().register(conclave, { name: 'cart', url: '127.0.0.1:2379' }).conclave.settings.value.limit;
 `;
 
 /**

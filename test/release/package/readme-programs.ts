@@ -13,8 +13,7 @@ export const readmeLibraries: readonly string[] = [...installs.matchAll(/`(\S+)`
 /** Pastes the README's examples into its first program, as it says, and runs that and the worker in a project. */
 export async function checkReadmePrograms(dir: string): Promise<void> {
   const [first = '', ...later] = blocksOf('README.md', ['ts']);
-  const isWorker = (code: string): boolean => code.includes('127.0.0.1:2379');
-  const pasted = later.filter((code) => !isWorker(code)).join('\n');
+  const pasted = later.join('\n');
   writeFileSync(
     join(dir, 'app.mts'),
     first.replace('await client.close();', (close) => `${pasted}\n${close}`),
@@ -23,7 +22,7 @@ export async function checkReadmePrograms(dir: string): Promise<void> {
   match(output, /^true$.*^leading true$.*^127\.0\.0\.1:8080$.*^limit 10$.*^ada true$/ms);
 
   await using server = await startServer({ listen: '127.0.0.1:0' });
-  writeFileSync(join(dir, 'worker.mts'), later.filter(isWorker).join('').replace('127.0.0.1:2379', `${server.endpoints[0]}`));
+  writeFileSync(join(dir, 'worker.mts'), blocksOf('README.md', ['ts worker']).join('').replace('127.0.0.1:2379', `${server.endpoints[0]}`));
   const worker = new Program([process.execPath, '--import', 'tsx', 'worker.mts'], dir);
   await worker.says(/sending mail/).finally(() => worker.end());
   equal(await worker.exited, 0, worker.output);
