@@ -74,7 +74,7 @@ export const conclave: Command = {
     ['Why does this instance get no traffic?', 'conclave services cart'],
     ['Why is this setting 500?', 'conclave config why cart http.timeoutMs'],
     ['Has the fleet taken my change? Undo it', 'conclave config progress cart; conclave config undo cart'],
-    ['Switch this flag off', 'conclave flags kill shop new-checkout'],
+    ['Kill this flag', 'conclave flags kill shop new-checkout'],
     ['Who gets it now?', 'conclave flags eval shop new-checkout --for ada'],
   ],
   verbs: Object.values(groups).flat(),

@@ -45,14 +45,6 @@ export function Action(props: { label: string; about?: string; kind?: 'primary' 
   );
 }
 
-/** Like {@link Action}, in the form of a switch. It moves only once the change is made. */
-export function Switch({ label, isOn, dialog }: { label: string; isOn: boolean; dialog(): VNode }) {
-  const isAway = useIsAway();
-  if (useValue(session)?.readOnly !== false) return null;
-  const open = (): void => shownDialog.set(dialog());
-  return <button type="button" role="switch" aria-label={label} aria-checked={isOn} disabled={isAway} onClick={open} />;
-}
-
 /** Checks a change after a pause in typing. Returns undefined until there is an answer for the current change. */
 export function useCheck<Change, Verdict>(change: Change | undefined, check: (change: Change) => Promise<Verdict>): Verdict | undefined {
   const id = JSON.stringify(change);

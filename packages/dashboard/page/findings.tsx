@@ -3,7 +3,7 @@
 import type { Check, Finding, Notice } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { hasLoaded, knownAt, session, useFeed, type View } from './connection.ts';
-import { count, sentence, withLocalTimes } from './format.ts';
+import { count, sentence, shellWord, withLocalTimes } from './format.ts';
 import { Badge, Card, Code, Time } from './parts.tsx';
 import { linkTo } from './place.ts';
 import { useValue } from './state.ts';
@@ -113,10 +113,11 @@ export function FindingCount({ findings }: { findings: readonly Finding[] }) {
 }
 
 /** Adds the store and the namespace to each command of a line, which would otherwise act on the default ones. */
-function forThisStore(line: string, user: typeof session.value): string {
-  const quoted = (word: string): string => (/^[\w./:,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+export function forThisStore(line: string, user: typeof session.value): string {
   const options =
-    user === undefined ? '' : ` --endpoints=${quoted(user.endpoints.join())}${user.namespace && ` --namespace=${quoted(user.namespace)}`}`;
+    user === undefined
+      ? ''
+      : ` --endpoints=${shellWord(user.endpoints.join())}${user.namespace && ` --namespace=${shellWord(user.namespace)}`}`;
   return line.replace(/'[^']*'|(?<=^|&& )conclave(?= )/g, (match) => (match === 'conclave' ? match + options : match));
 }
 

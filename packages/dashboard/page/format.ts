@@ -100,3 +100,7 @@ export function visible(text: string): string {
     one === '\r' ? '␍' : `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`,
   );
 }
+
+export function shellWord(word: string): string {
+  return /^[\w./:,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+}

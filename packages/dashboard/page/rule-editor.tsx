@@ -128,7 +128,7 @@ export function RuleEditor({ flag, sharedRules, isAdding = false }: EditorProps)
       <dl class="audiences">
         <dt>Now</dt>
         <dd>{flag.audience}</dd>
-        <dt>{flag.state === 'enabled' ? 'After saving' : 'Once switched on'}</dt>
+        <dt>{flag.state === 'enabled' ? 'After saving' : flag.state === 'killed' ? 'Once revived' : 'Once enabled'}</dt>
         <dd>
           <div role="status">
             {fault ? (

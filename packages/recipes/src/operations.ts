@@ -53,7 +53,7 @@ export type {
   FlagRulesOptions,
   ManualFlagChange,
 } from './flags/editing/flag-editor.ts';
-export type { FlagEvaluation, FlagExport, FlagInfo } from './flags/editing/flag-info.ts';
+export type { DeclaredDefaults, FlagEvaluation, FlagExport, FlagInfo } from './flags/editing/flag-info.ts';
 export type { FlagRule, FlagRuleCondition, FlagRuleResult } from './flags/editing/flag-rules.ts';
 export type { FlagMismatch } from './flags/report.ts';
 export type { RunOptions } from './jobs/control.ts';

@@ -1,8 +1,10 @@
 // Tests of what the command says about declared flags, imports and plain values.
+import { once } from 'node:events';
+import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
 import { flags } from '@conclave/recipes';
 import { connect, prefix } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
-import { beforeAll, beforeEach, expect, test } from 'vitest';
+import { beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest';
 import { hasTerminal, inProcess, inTerminal } from './conclave.ts';
 
 let server: Awaited<ReturnType<typeof launchServer>>;
@@ -173,7 +175,78 @@ test('a value revives no killed flag, also if that was removed', async () => {
   expect((await run('flags set shop size 30')).stderr).toContain('size is killed');
   await run('flags remove shop size --yes');
   expect((await run('flags set shop size 40')).code).toBe(0);
-  expect((await run('flags list shop')).stdout).toContain('nobody (always 40 once revived)');
+  expect((await run('flags list shop')).stdout).toContain('callers get the default in their code; always 40 once revived');
+});
+
+/** Stores a flag that is on, and the reports of its applications. */
+async function declare(reports: Readonly<Record<string, object>>): Promise<void> {
+  await run('flags set shop pay true');
+  await using client = await connect(url());
+  for (const [application, more] of Object.entries(reports))
+    await client.put(`conclave/flag-reports/1/shop/${application}`, JSON.stringify({ flags: { pay: 'boolean' }, ...more }));
+}
+
+test('a kill takes the report of an older release as unknown, and keeps its JSON', async () => {
+  await declare({ old: {}, odd: { defaults: { pay: 'true' } }, web: { defaults: { pay: false } } });
+  const { stdout, stderr, code } = await run('flags kill shop pay --json');
+  expect(stderr).toBe('Reports say that web declares false, the default of odd and old is unknown.\n');
+  expect(JSON.parse(stdout)).toEqual({ revision: expect.stringMatching(/^[1-9]/) });
+  expect(code).toBe(0);
+});
+
+test('an import says that a killed flag keeps the default', async () => {
+  await declare({ cart: { defaults: { pay: true } } });
+  await run('flags kill shop pay');
+  const warning = 'pay is killed, and stays so until you revive it: callers get the default in their code (cart declares true)';
+  expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toContain(warning);
+  expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toBe('');
+});
+
+test('a kill reads no report before its write, and ends although the store then hangs', async () => {
+  await declare({ cart: { defaults: { pay: true } } });
+  const [host, port] = server.address.split(':');
+  const sockets: Socket[] = [];
+  // Passes nothing on from the first request for a report.
+  let isHung = false;
+  const proxy = createServer((socket) => {
+    const store = createConnection(Number(port), host);
+    sockets.push(socket, store);
+    for (const end of [socket, store]) end.on('error', () => end.destroy());
+    store.pipe(socket);
+    socket.on('data', (chunk: Buffer) => {
+      isHung ||= chunk.includes('flag-reports');
+      if (!isHung) store.write(chunk);
+    });
+  });
+  await once(proxy.listen(0, '127.0.0.1'), 'listening');
+  onTestFinished(() => {
+    for (const socket of sockets) socket.destroy();
+    proxy.close();
+  });
+  const through = url().replace(server.address, `127.0.0.1:${(proxy.address() as AddressInfo).port}`);
+  const { stdout, stderr, code } = await inProcess(['flags', 'kill', 'shop', 'pay'], { url: through }).ended;
+  expect(stdout).toMatch(/^Killed pay in shop.*\nCallers get the default in their code/);
+  expect(stderr).toBe('The defaults are unknown, because the reports of applications could not be read within a second.\n');
+  expect(code).toBe(0);
+  expect((await run('flags list shop')).stdout).toContain('killed by');
+});
+
+test('a user who may not read the reports can kill a flag', async () => {
+  await using own = await launchServer();
+  await using client = await connect(own.address);
+  await (await flags(client, 'shop')).set('pay', true);
+  await client.roles.add('oncall');
+  for (const start of ['flags/', 'flag-changes/', 'journal/'])
+    await client.roles.grantPermission('oncall', { type: 'readwrite', target: prefix(`conclave/${start}`) });
+  for (const name of ['oncall', 'root']) {
+    await client.users.add(name, { password: 'secret' });
+    await client.users.grantRole(name, name);
+  }
+  await client.auth.enable();
+  const { stdout, stderr, code } = await inProcess(['flags', 'kill', 'shop', 'pay'], { url: `etcd://oncall:secret@${own.address}` }).ended;
+  expect(stdout).toContain('Killed pay in shop');
+  expect(stderr).toBe('The defaults are unknown, because the user may not read the reports of applications.\n');
+  expect(code).toBe(0);
 });
 
 test.runIf(hasTerminal)('a kill during the question stops the write of a value', async () => {
@@ -183,7 +256,7 @@ test.runIf(hasTerminal)('a kill during the question stops the write of a value',
   await run('flags kill shop dark');
   asking.type('y\r');
   expect((await asking.ended).stdout).toContain('nothing was written');
-  expect((await run('flags list shop')).stdout).toContain('nobody (10% once revived)');
+  expect((await run('flags list shop')).stdout).toContain('callers get the default in their code; 10% once revived');
 });
 
 test('lists show a plain value as text', async () => {

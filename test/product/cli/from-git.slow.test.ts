@@ -229,6 +229,55 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   await shell.run(ofFlags);
   await hasFlag('banner', true);
 
+  // An incident. A kill gives each caller its own default, so only a `false` turns the feature off.
+  const worker = await connect(`${shell.env['CART']}`, { deadlineMs: 60_000, identity: { application: 'worker' } });
+  const work = await flags(worker, 'shop', { defaults: { refunds: false }, report: true });
+  defaults = { ...defaults, payments: true, coupons: false, refunds: true };
+  edit(flagsFile, 'flags:', 'undeclared: [chat]\nflags:\n  payments: true\n  coupons: true\n  refunds: true\n  chat: true');
+  await shell.run(ofFlags);
+  const gets = (name: string, value: boolean) => eventually(`cart gets ${value} for ${name}`, () => cart?.shop.value(name) === value);
+  const advice = /flags set shop \w+ false\n.*flags revive shop \w+\n.*in git.*without --wait/;
+  const declarations = {
+    payments: 'cart declares true',
+    coupons: 'cart declares false',
+    refunds: 'cart declares true, worker declares false',
+  };
+  for (const [name, declared] of [...Object.entries(declarations), ['chat', undefined]]) {
+    const lines = [
+      'kill shop NAME --dry-run',
+      'kill shop NAME',
+      'kill shop NAME',
+      'show shop NAME',
+      'set shop NAME false --dry-run',
+      'set shop NAME false',
+    ];
+    for (const line of lines) {
+      const output = await shell.run(`conclave flags ${line.replace('NAME', `${name}`)}`);
+      expect(output).toMatch(/gets? the default in the(ir)? code/);
+      expect(output).not.toMatch(/nobody|switched off/);
+      expect(/cart declares \w+(, worker declares \w+)?/.exec(output)?.[0], output).toBe(declared);
+      if (line.startsWith('kill')) expect(advice.test(output), output).toBe(declared?.includes('true') === true);
+      if (line.startsWith('set')) expect(output).toContain('is killed, so the value has no effect until');
+    }
+  }
+  expect(await shell.run('conclave flags list shop')).toMatch(
+    /payments +killed by pipeline +callers get the default in their code \(cart declares true\)/,
+  );
+  await gets('coupons', false);
+  expect([cart?.shop.value('payments'), cart?.shop.value('refunds'), work.value('refunds')]).toEqual([true, true, false]);
+  for (const name of ['payments', 'coupons', 'refunds', 'chat']) await shell.run(`conclave flags revive shop ${name}`);
+  await gets('payments', false);
+  await gets('refunds', false);
+
+  // The `false` belongs in git too.
+  expect(await shell.run(ofFlags, 6)).toContain('payments was changed outside an import');
+  await shell.run('conclave flags import shop flags.yaml --yes');
+  await gets('payments', true);
+  for (const name of ['payments', 'coupons', 'refunds', 'chat']) edit(flagsFile, `${name}: true`, `${name}: false`);
+  await shell.run(ofFlags);
+  await gets('payments', false);
+  await worker.close();
+
   // The other sections. Only the soak is shortened.
   edit(settingsFile, 'limit: 30', 'limit: 40\nregion: eu');
   expect(await shell.run(staged?.replace('--soak 1m', '--soak 0s'))).toContain('Stage 2 of 2');

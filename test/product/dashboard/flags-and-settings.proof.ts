@@ -1,10 +1,10 @@
 // Changes flags and settings through their forms.
-import { config, flags, rollout } from '@conclave/recipes';
+import { config, type Flags, flags, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import type { Locator, Page } from 'playwright-core';
-import { afterAll, afterEach, expect, test } from 'vitest';
+import { afterAll, afterEach, expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
 import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
 
@@ -99,19 +99,19 @@ test('lists a plain value as text, and hides a secret one', async () => {
   await see(page, '"(secret)" for everyone.');
 });
 
-test('describes a flag, switches it on and off, and deletes it', async () => {
+test('enables, kills, revives, describes and deletes a flag', async () => {
   await ops.flags.set('shop', 'api-key', { state: 'DISABLED', variants: { main: 'hunter2' }, defaultVariant: 'main' });
   await show(page, 'flags?q=api-key');
-  await page.getByRole('switch', { name: 'api-key', checked: false }).press('Space');
-  await confirm('Switch on');
+  await button('Enable api-key').press('Space');
+  await confirm('Enable');
   expect(await flagOf('api-key')).toMatchObject({ state: 'enabled', definition: { variants: { main: 'hunter2' } } });
-  await page.getByRole('switch', { name: 'api-key', checked: true }).click();
-  await confirm('Switch off');
+  await button('Kill api-key').click();
+  await confirm('Kill');
   await show(page, 'flags?project=shop&name=api-key');
   await see(page, 'Killed by ada');
-  await page.getByRole('switch', { checked: false }).click();
-  await confirm('Switch on');
-  await page.getByRole('switch', { checked: true }).waitFor();
+  await button('Revive api-key').click();
+  await confirm('Revive');
+  await button('Kill api-key').waitFor();
   await button('Add a description').click();
   await dialog.getByRole('textbox', { name: 'Description' }).fill('<b>Key</b> of the search');
   await confirm();
@@ -119,6 +119,46 @@ test('describes a flag, switches it on and off, and deletes it', async () => {
   await button('Delete api-key').click();
   await confirm('Delete the flag');
   expect(await flagOf('api-key')).toBeUndefined();
+});
+
+test.for([
+  ['true', { cart: true }, 'cart declares true'],
+  ['false', { cart: false }, 'cart declares false'],
+  ['both', { cart: true, web: false }, 'cart declares true, web declares false'],
+  ['none', {}, undefined],
+] as const)('a kill says what callers get if the declared defaults are %s', async ([kind, defaults, declared]) => {
+  const project = `incident-${kind}`;
+  await ops.flags.set(project, 'payments', true);
+  const readers: Flags<{ payments: boolean }>[] = [];
+  for (const [application, payments] of Object.entries(defaults)) {
+    const own = await connect({ endpoints: 'memory', transport: server.transport, identity: { application } });
+    onTestFinished(() => own.close());
+    readers.push(await flags(own, project, { defaults: { payments }, report: true }));
+  }
+  await show(page, `flags?project=${project}&name=payments`);
+  await see(page, declared === undefined ? 'On for everyone' : `Declared by ${Object.keys(defaults).join(', ')}`);
+  await button('Kill payments').click();
+  await see(dialog, 'callers get the default in their code');
+  const advice = /conclave .*flags set incident-\w+ payments false, and only then revive it.*in git.*without --wait/s;
+  const staysOn = Object.values<boolean>(defaults).includes(true);
+  const text = await dialog.innerText();
+  expect(/Reports say that (.*?)(, so|\.)/.exec(text)?.[1]).toBe(declared);
+  expect(advice.test(text)).toBe(staysOn);
+  expect(await violationsOf(page)).toEqual([]);
+  await confirm('Kill');
+  await see(page, 'Killed by ada');
+  await see(page, `Everyone gets the default in the code${declared === undefined ? '' : ` (${declared})`} while`);
+  const shown = await page.locator('body').innerText();
+  expect(shown).not.toMatch(/switched off|nobody|is off/i);
+  expect(advice.test(shown)).toBe(staysOn);
+  const values = (): unknown[] => readers.map((reader) => reader.value('payments'));
+  await expect.poll(values).toEqual(Object.values(defaults));
+
+  await ops.flags.set(project, 'payments', false);
+  await see(page, 'after that, off for everyone');
+  await button('Revive payments').click();
+  await confirm('Revive');
+  await expect.poll(values).toEqual(readers.map(() => false));
 });
 
 test('gives each setting the field of its schema, and explains a value outside its range before it is sent', async () => {

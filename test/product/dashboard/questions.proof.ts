@@ -214,7 +214,7 @@ test('switch this flag off, by keyboard. who gets it now?', async () => {
   await confirm('Save');
   await see(trial, 'variant on');
 
-  await page.getByRole('switch', { name: 'new-checkout' }).focus();
+  await page.getByRole('button', { name: 'Kill new-checkout' }).focus();
   await page.keyboard.press('Enter');
   await dialog.waitFor();
   await page.keyboard.type('payments fail\n');

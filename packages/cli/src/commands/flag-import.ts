@@ -2,7 +2,7 @@
 import type { CheckedFlagImport, FlagImport, FlagInfo } from '@conclave/recipes/operations';
 import type { Context } from '../context.ts';
 import { exitCodes, Failure, nearest } from '../failure.ts';
-import { differenceLines, hiddenDifference, manualChangeWarning, summaryLine } from '../output/flags.ts';
+import { declaredDefault, differenceLines, hiddenDifference, manualChangeWarning, summaryLine } from '../output/flags.ts';
 import { count } from '../output/text.ts';
 import { adoptEqualValues } from './changes.ts';
 
@@ -74,8 +74,8 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
 }
 
 /**
- * Returns warnings for a change of type that `--wait` has not checked, and for the removal of a flag that an application declares. A dry
- * run also lists killed flags, which an import does not revive.
+ * Returns warnings for a change of type that `--wait` has not checked, and for the removal of a flag that an application declares. Also
+ * lists the killed flags that the import changes, and in a dry run all of them, because an import revives none.
  */
 function warningsOf(
   { differences }: FlagImport,
@@ -85,14 +85,20 @@ function warningsOf(
   const typeOf = (definition: unknown): string => typeof Object.values(Object(Object(definition).variants))[0];
   const changes = new Map(differences.filter(({ kind, action }) => kind === 'flag' && action !== 'kill').map((one) => [one.name, one]));
   const remedy = 'check that the code expects that, or it gets its default';
-  return stored.flatMap(({ name, state, declaredBy }) => {
+  const ofChanges = stored.flatMap(({ name, declaredBy }) => {
     const { old, value } = changes.get(name) ?? {};
     const subject = declaredBy === undefined ? `${name} exists` : `${name} is declared by ${declaredBy.join(', ')}`;
     if (value === null) return declaredBy === undefined ? [] : `${subject}, and the import removes it: ${remedy}`;
-    if (typeOf(old) !== 'undefined' && typeOf(old) !== typeOf(value) && !(wait && declaredBy))
-      return `${subject}, and the import changes its type from ${typeOf(old)} to ${typeOf(value)}: ${remedy}`;
-    return state === 'killed' && isDryRun ? `${name} is killed, and stays so until you revive it` : [];
+    if (typeOf(old) === 'undefined' || typeOf(old) === typeOf(value) || (wait && declaredBy)) return [];
+    return `${subject}, and the import changes its type from ${typeOf(old)} to ${typeOf(value)}: ${remedy}`;
   });
+  const killed = stored.filter(
+    ({ name, state }) => state === 'killed' && (changes.has(name) ? changes.get(name)?.value !== null : isDryRun),
+  );
+  return [
+    ...ofChanges,
+    ...killed.map((flag) => `${flag.name} is killed, and stays so until you revive it: callers get ${declaredDefault(flag)}`),
+  ];
 }
 
 /** Tells whether an import creates its project. */

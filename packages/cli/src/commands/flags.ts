@@ -1,11 +1,20 @@
-import type { FlagContext, FlagDefinition, PlainFlag } from '@conclave/recipes';
-import type { FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
+import type { FlagDefinition, PlainFlag } from '@conclave/recipes';
+import type { FlagFilter, FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { assertPermitted, Failure, failureOf, nearest, notFound } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
-import { differenceLines, evaluations, flagDetails, hiddenDifference, overview, summaryLine } from '../output/flags.ts';
+import {
+  callersDefault,
+  declaredDefault,
+  differenceLines,
+  evaluations,
+  flagDetails,
+  hiddenDifference,
+  overview,
+  summaryLine,
+} from '../output/flags.ts';
 import { details, type View } from '../output/layout.ts';
 import { brief, count, jsonText, shellWord } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
@@ -27,6 +36,9 @@ interface Named {
   readonly project: string;
   readonly flag: string;
 }
+
+/** Time that a kill waits for the reports of applications, after its write. */
+const reportsDeadlineMs = 1_000;
 
 const projectArgument: Parameters = { '<project>': 'Name of the project' };
 const named = { arguments: { ...projectArgument, '<flag>': 'Name of the flag' }, complete: completeNames };
@@ -153,10 +165,10 @@ const set: Command<Named & Definition & { value?: PlainFlag }> = {
       ]),
       await differenceOf(input, old.description ? { description: old.description, ...definition } : definition, cli),
     ];
+    await warnIfKilled(old, 'rule', cli);
     if (!(await cli.confirm('Replace it?', plan, { flag: old, definition }))) return;
     const changed = await (await cli.operations()).flags.set(project, flag, definition, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, `Replaced ${flag} in ${project} (revision ${changed.revision}).`);
-    warnIfOff(old, cli);
   },
 };
 
@@ -190,10 +202,10 @@ const rollout: Command<Named & StageInput & { percent?: number }> = {
     if (percent === undefined) throw new Failure('usage', 'the percentage is missing: pass one such as 25, or --stages 1%,10%,100%');
     const old = await readFlag(input, cli);
     const step = `${flag} in ${project}${old.percent === null ? '' : ` from ${old.percent}%`} to ${percent}%`;
+    await warnIfKilled(old, 'percentage', cli);
     if (cli.isDryRun([`This changes ${step}.`, await audienceLine(old, cli)], { flag: old, percent })) return;
     const changed = await (await cli.operations()).flags.setPercent(project, flag, percent, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, `Changed ${step} (revision ${changed.revision}).`);
-    warnIfOff(old, cli);
   },
 };
 
@@ -220,25 +232,34 @@ const describe: Command<Named & { text: string }> = {
 
 const kill: Command<Named> = {
   name: 'kill',
-  summary: 'Switch a flag off at once: all callers get their default values',
-  details: ['The rule stays, and "conclave flags revive" brings it back.'],
-  examples: [['Switch this flag off', "conclave flags kill shop new-checkout --reason 'payments fail'"]],
+  summary: 'Kill a flag: at once, all callers get the default in their code',
+  details: [
+    'A feature whose default is true stays on. The command warns if an application has reported such a default.',
+    'The rule stays, and "conclave flags revive" brings it back.',
+  ],
+  examples: [['Kill this flag', "conclave flags kill shop new-checkout --reason 'payments fail'"]],
   ...named,
   options: { ...reasonOption, ...dryRunOption },
   async run(input, cli) {
     const { project, flag } = input;
-    const old = await readFlag(input, cli);
+    const old = (await readFlags({ project, flag, skipsReports: true }, cli)).flags[0] as FlagInfo;
     const isKilled = old.state === 'killed';
-    if (cli.isDryRun(isKilled ? `${flag} is killed already.` : [`This kills ${flag} in ${project}.`, await audienceLine(old, cli)])) return;
-    const changed = isKilled ? { revision: '0' } : await (await cli.operations()).flags.kill(project, flag, cli.change);
-    cli.show(changed, outcome(changed, `Killed ${flag} in ${project}`, `${flag} is killed already`));
+    const effect = `Callers get ${callersDefault}.`;
+    const plan = isKilled
+      ? `${flag} is killed already. ${effect}`
+      : [`This kills ${flag} in ${project}. ${effect}`, await audienceLine(old, cli)];
+    if (!cli.isDryRun(plan)) {
+      const changed = isKilled ? { revision: '0' } : await (await cli.operations()).flags.kill(project, flag, cli.change);
+      cli.show(changed, [outcome(changed, `Killed ${flag} in ${project}`, `${flag} is killed already`), effect]);
+    }
+    await tellDefaults(old, cli);
   },
 };
 
 const revive: Command<Named> = {
   name: 'revive',
-  summary: 'Switch a killed flag on again, with the rule that it has',
-  examples: [['Switch it on again', 'conclave flags revive shop new-checkout']],
+  summary: 'End the kill of a flag, so that its rule applies again',
+  examples: [['Revive this flag', 'conclave flags revive shop new-checkout']],
   ...named,
   options: { ...reasonOption, ...dryRunOption },
   async run(input, cli) {
@@ -352,7 +373,7 @@ const exportFile: Command<{ project: string; output?: string }> = {
     const ops = await cli.operations();
     const { file, problems, revision } = await ops.flags.export(project, cli.request);
     for (const { name, state } of (await ops.flags.list({ project, ...cli.request })).flags)
-      if (state === 'killed') cli.terminal.warn(`${name} is killed, so the file disables it: an import of the file switches it off again`);
+      if (state === 'killed') cli.terminal.warn(`${name} is killed, so the file disables it: an import of the file kills it again`);
     const flags = Object.keys(file.flags).length;
     if (output === undefined || isStandardOutput(output)) {
       if (cli.isDryRun(`This prints ${count(flags, 'flag')}.`, { flags })) return;
@@ -366,15 +387,16 @@ const exportFile: Command<{ project: string; output?: string }> = {
 };
 
 const onHint = '"conclave flags set <project> <flag> true" gives a flag to everyone, and "conclave flags revive" ends a kill';
-const offHint = '"conclave flags kill <project> <flag>" switches a flag off at once, and keeps its rule for "conclave flags revive"';
+const offHint =
+  '"conclave flags set <project> <flag> false" gives false to everyone, and "conclave flags kill" gives callers the default in their code';
 
 export const flags: Command<{ project?: string }> = {
   ...list,
   name: 'flags',
-  summary: 'Show feature flags and who gets them; switch them off and roll them out',
+  summary: 'Show feature flags and who gets them; kill them and roll them out',
   examples: [
     ['Which flags are there?', 'conclave flags'],
-    ['Switch this flag off', 'conclave flags kill shop new-checkout'],
+    ['Kill this flag', 'conclave flags kill shop new-checkout'],
     ['Who gets it now?', 'conclave flags eval shop new-checkout --for ada'],
     ['Give it to a quarter', 'conclave flags rollout shop new-checkout 25'],
   ],
@@ -403,6 +425,7 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
   const hide = await cli.hider();
   const shown = brief(JSON.stringify(hide({ name: flag, definition: null, value }).value));
   const data = { flag: old ?? null, definition: difference?.value ?? old?.definition };
+  if (listed !== undefined) await warnIfKilled(listed, 'value', cli);
   if (difference === undefined) {
     const same = `${flag} in ${project} is ${shown} already.`;
     if (!cli.isDryRun(same, data)) cli.show({ revision: '0' }, same);
@@ -417,7 +440,6 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
     cli.show(changed, [`${old ? 'Replaced' : 'Created'} ${step} (revision ${changed.revision}).`, old && summaryLine(hidden)]);
   }
   if (listed === undefined) warnIfSimilar(flag, all, cli);
-  else warnIfOff(listed, cli);
 }
 
 function warnIfSimilar(flag: string, { flags }: FlagList, cli: Context): void {
@@ -470,10 +492,15 @@ async function rollOutInStages({ project, flag }: Named, stages: Stages, cli: Co
 
 /** Returns the flags of all projects, of one, or exactly one flag. Rejects a name that does not exist. */
 async function readFlags(
-  { project, flag, context }: { readonly project?: string | undefined; readonly flag?: string | undefined; readonly context?: FlagContext },
+  {
+    project,
+    flag,
+    context,
+    skipsReports,
+  }: Pick<FlagFilter, 'project' | 'context' | 'skipsReports'> & { readonly flag?: string | undefined },
   cli: Context,
 ): Promise<FlagList> {
-  const all = await (await cli.operations()).flags.list({ project, context, ...cli.request });
+  const all = await (await cli.operations()).flags.list({ project, context, skipsReports, ...cli.request });
   const found = only(flag)(all);
   if (found.flags.length > 0 || project === undefined) return found;
   // Applications may declare the flags of a project that has none yet.
@@ -539,8 +566,39 @@ async function differenceOf({ project, flag }: Named, definition: FlagDefinition
   }
 }
 
-function warnIfOff({ project, name, state }: FlagInfo, cli: Context): void {
+function commandFor(verb: 'set' | 'revive', { project, name }: FlagInfo, cli: Context): string {
   const dashes = project.startsWith('-') || name.startsWith('-') ? '-- ' : '';
-  const command = cli.withConnection(`conclave flags revive ${dashes}${shellWord(project)} ${shellWord(name)}`);
-  if (state === 'killed') cli.terminal.warn(`${name} is killed, so nobody gets it until "${command}"`);
+  return cli.withConnection(`conclave flags ${verb} ${dashes}${shellWord(project)} ${shellWord(name)}${verb === 'set' ? ' false' : ''}`);
+}
+
+async function warnIfKilled(flag: FlagInfo, part: 'value' | 'rule' | 'percentage', cli: Context): Promise<void> {
+  if (flag.state !== 'killed') return;
+  const effect = `Until then, callers get ${declaredDefault(await cli.forPeople(flag))}`;
+  cli.terminal.warn(`${flag.name} is killed, so the ${part} has no effect until you run "${commandFor('revive', flag, cli)}". ${effect}`);
+}
+
+/** Says what applications declare for a flag after its kill, and warns if that leaves the feature on. Never rejects. */
+async function tellDefaults(flag: FlagInfo, cli: Context): Promise<void> {
+  const { project, name } = flag;
+  const { flags } = await cli.operations();
+  const reading = flags.declaredDefaults(project, name, { deadlineMs: reportsDeadlineMs, ...cli.request });
+  const declared = await cli.forPeople(await reading.catch((error: unknown) => ({ failure: failureOf(error).kind })));
+  if (declared === undefined) return;
+  if ('failure' in declared) {
+    const cause =
+      declared.failure === 'denied'
+        ? 'the user may not read the reports of applications'
+        : 'the reports of applications could not be read within a second';
+    return cli.terminal.say(`The defaults are unknown, because ${cause}.`);
+  }
+  if (!declared.hasTrue) return cli.terminal.say(`Reports say that ${declared.text}.`);
+  cli.terminal.warn(`${declared.text}, so the feature can be on while ${name} is killed`);
+  cli.terminal.say(
+    'To turn it off, set the flag to false, and only then revive it:',
+    details([
+      ['  1.', commandFor('set', flag, cli)],
+      ['  2.', commandFor('revive', flag, cli)],
+    ]),
+    'If the flags are in git, put the false there too. Otherwise the pipeline stops, and an import without --wait turns the feature on again.',
+  );
 }

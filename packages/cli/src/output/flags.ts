@@ -11,6 +11,13 @@ const reasons: Readonly<Record<string, string>> = {
   ERROR: 'the flag cannot be evaluated',
 };
 
+export const callersDefault = 'the default in their code';
+
+/** Names what callers get from a flag that is not enabled, with what applications have reported. */
+export function declaredDefault({ declaredDefaults }: FlagInfo): string {
+  return declaredDefaults === undefined ? callersDefault : `${callersDefault} (${declaredDefaults.text})`;
+}
+
 export function overview({ flags, mismatches = [] }: FlagList): View {
   const isDeclared = flags.some(({ declaredBy }) => declaredBy);
   const isDescribed = flags.some(({ description }) => description);
@@ -59,7 +66,13 @@ export function evaluations({ flags, evaluators }: FlagList, context: FlagContex
     const missing = flag.state === 'enabled' ? attributesOf(flag, evaluators).filter((name) => !hasAttribute(context, name)) : [];
     const lack = missing.length === 0 ? '' : tinted('warn', `; not given: ${missing.map(attributeName).join(', ')}`);
     const why = flag.state === 'killed' ? stateOf(flag) : [reasons[reason] ?? reason, lack];
-    return [flag.name, variant === null ? tinted('dim', "the caller's default") : brief(JSON.stringify(value), 200), variant, why];
+    const declared = flag.declaredDefaults === undefined ? '' : ` (${flag.declaredDefaults.text})`;
+    return [
+      flag.name,
+      variant === null ? tinted('dim', `the caller's default${declared}`) : brief(JSON.stringify(value), 200),
+      variant,
+      why,
+    ];
   });
   return table(['FLAG', 'VALUE', 'VARIANT', 'WHY'], rows, 'There is no such flag.');
 }
@@ -118,7 +131,7 @@ function stateOf({ state, killedBy }: FlagInfo): Text {
 function audienceOf(flag: FlagInfo): Text {
   const audience = ruleSummary(flag);
   if (audience === null || flag.state === 'enabled' || flag.state === 'invalid') return audience;
-  return ['nobody', tinted('dim', ` (${audience} once ${flag.state === 'killed' ? 'revived' : 'enabled'})`)];
+  return [`callers get ${declaredDefault(flag)}`, tinted('dim', `; ${audience} once ${flag.state === 'killed' ? 'revived' : 'enabled'}`)];
 }
 
 /** A percentage within a larger rule applies only to those whom the rule leaves to it. */

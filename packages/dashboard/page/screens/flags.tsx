@@ -2,16 +2,18 @@ import type { FlagContext, FlagDefinition } from '@conclave/recipes';
 import type { FlagInfo, FlagMismatch, FlagRuleResult } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
-import { call, useFeed } from '../connection.ts';
-import { Action, Dialog, Field, Switch, useCanWrite } from '../dialog.tsx';
+import { call, session, useFeed } from '../connection.ts';
+import { Action, Dialog, Field, useCanWrite } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
-import { count, cut, indented, sentence } from '../format.ts';
+import { forThisStore } from '../findings.tsx';
+import { count, cut, indented, sentence, shellWord } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice } from '../parts.tsx';
 import { linkTo, usePlace } from '../place.ts';
 import { RuleEditor, type ValidFlag } from '../rule-editor.tsx';
 import { listIn } from '../rules.ts';
 import type { Screen } from '../screen.ts';
+import { useValue } from '../state.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 
 const example = `import { flags, rollout } from '@conclave/recipes';
@@ -22,7 +24,7 @@ const reasons: Readonly<Record<string, string>> = {
   STATIC: 'the flag has no rules',
   TARGETING_MATCH: 'by the rules',
   DEFAULT: 'no rule matches',
-  DISABLED: 'the flag is switched off',
+  DISABLED: 'the flag is killed or disabled',
   ERROR: 'the flag cannot be evaluated',
 };
 
@@ -94,7 +96,7 @@ function Trial({ fault, children }: { fault: string | undefined; children?: Comp
   );
 }
 
-function Gets({ flag: { evaluation } }: { flag: FlagInfo }) {
+function Gets({ flag: { evaluation, declaredDefaults } }: { flag: FlagInfo }) {
   if (evaluation === null) return null;
   const { value, variant, reason } = evaluation;
   return (
@@ -109,6 +111,7 @@ function Gets({ flag: { evaluation } }: { flag: FlagInfo }) {
       <Muted>
         {variant !== null && `variant ${variant}, `}
         {reasons[reason] ?? reason}
+        {value === null && declaredDefaults && `; ${declaredDefaults.text}`}
       </Muted>
     </>
   );
@@ -121,7 +124,7 @@ function All() {
   return (
     <>
       <Heading title="Flags" badge={answer.value && <Muted>{count(answer.value.total, 'flag')}</Muted>}>
-        <Toggle label="Only flags that are switched off" />
+        <Toggle label="Only killed, disabled or invalid flags" />
         <Search label="Filter flags" />
         <Action label="Create a flag" kind="primary" dialog={() => <Create project={answer.value?.rows[0]?.project ?? ''} />} />
       </Heading>
@@ -236,8 +239,12 @@ function One({ project, name }: { project: string; name: string }) {
               <Notice tone="warning">There is no such flag. If it was deleted, its history can undo that.</Notice>
             )}
             {flag?.state === 'killed' && (
-              <Notice tone="critical">Killed{flag.killedBy && ` by ${flag.killedBy}`}. The rules apply again when you switch it on.</Notice>
+              <Notice tone="critical">
+                Killed{flag.killedBy && ` by ${flag.killedBy}`}. Callers get the default in their code, and the rules have no effect until
+                you revive the flag.
+              </Notice>
             )}
+            {flag?.state === 'killed' && <StaysOn flag={flag} />}
             {flag?.issue && <Notice tone={flag.state === 'invalid' ? 'critical' : 'warning'}>{sentence(flag.issue)}</Notice>}
             {mismatch && <Notice tone={mismatch.kind === 'undeclared' ? 'info' : 'warning'}>{sentence(mismatch.message)}</Notice>}
             {flag && <Audience flag={flag} />}
@@ -259,50 +266,80 @@ function One({ project, name }: { project: string; name: string }) {
   );
 }
 
+/** Has a button and no switch, because a killed flag can be on. */
 function State({ flag }: { flag: FlagInfo }) {
   const { name, state, audience } = flag;
-  const isOn = state === 'enabled';
+  const isEnabled = state === 'enabled';
   // Green would say that the feature is in effect.
   const isOffForAll = audience === 'Off for everyone.';
   return (
-    <span class={isOffForAll ? 'switched idle' : 'switched'}>
-      {state !== 'invalid' && (
-        <Switch label={`${name} is enabled`} isOn={isOn} dialog={() => (isOn ? <SwitchOff flag={flag} /> : <SwitchOn flag={flag} />)} />
-      )}
-      <Badge tone={isOffForAll || state === 'disabled' ? 'plain' : isOn ? 'good' : 'critical'}>{isOffForAll ? 'off' : state}</Badge>
+    <span class="switched">
+      <Badge tone={isOffForAll || state === 'disabled' ? 'plain' : isEnabled ? 'good' : 'critical'}>{isOffForAll ? 'off' : state}</Badge>
+      {isEnabled && <Action label="Kill" about={name} dialog={() => <Kill flag={flag} />} />}
+      {state === 'killed' && <Action label="Revive" about={name} dialog={() => <Revive flag={flag} />} />}
+      {state === 'disabled' && <Action label="Enable" about={name} dialog={() => <Enable flag={flag} />} />}
     </span>
   );
 }
 
-function SwitchOff({ flag }: { flag: FlagInfo }) {
-  const { project, name } = flag;
+function Kill({ flag }: { flag: FlagInfo }) {
+  const { project, name, declaredDefaults } = flag;
   return (
     <Dialog
-      title={`Switch off ${name}?`}
-      verb="Switch off"
-      done={`${name} is switched off.`}
+      title={`Kill ${name}?`}
+      verb="Kill"
+      done={`${name} is killed. Callers get the default in their code${declaredDefaults ? `: ${declaredDefaults.text}` : ''}.`}
       isDangerous
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
-      <p>This kills the flag: every caller gets the default in its code at once. The rules are kept until you switch it on again.</p>
+      <p>At once, callers get the default in their code. The rules are kept until you revive the flag.</p>
+      {declaredDefaults?.hasTrue === false && <p>Reports say that {declaredDefaults.text}.</p>}
+      <StaysOn flag={flag} />
       <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );
 }
 
-function SwitchOn({ flag }: { flag: FlagInfo }) {
-  const { project, name, state, definition, revision } = flag;
-  const staysOff = state === 'killed' && definition?.state !== 'ENABLED';
-  const why = definition === null ? 'invalid' : 'disabled in its definition';
+/** Warns if an application has reported a default that leaves the feature on. */
+function StaysOn({ flag: { project, name, declaredDefaults } }: { flag: FlagInfo }) {
+  const user = useValue(session);
+  if (!declaredDefaults?.hasTrue) return null;
+  const dashes = project.startsWith('-') || name.startsWith('-') ? '-- ' : '';
+  const command = forThisStore(`conclave flags set ${dashes}${shellWord(project)} ${shellWord(name)} false`, user);
+  return (
+    <Notice tone="warning">
+      Reports say that {declaredDefaults.text}, so the feature can be on while the flag is killed. To turn it off, set the flag to false
+      with <code>{command}</code>, and only then revive it. If the flags are in git, put the false there too. Otherwise the pipeline stops,
+      and an import without <code>--wait</code> turns the feature on again.
+    </Notice>
+  );
+}
+
+function Revive({ flag }: { flag: FlagInfo }) {
+  const { project, name, definition, revision } = flag;
+  const why = definition === null ? 'invalid' : definition.state === 'DISABLED' && 'disabled in its definition';
   return (
     <Dialog
-      title={`Switch on ${name}?`}
-      verb="Switch on"
-      done={staysOff ? `${name} is no longer killed, but still ${why}.` : `${name} is switched on.`}
-      run={(reason) => call(state === 'killed' ? 'flags.revive' : 'flags.enable', { project, name, ifRevision: revision, reason })}
+      title={`Revive ${name}?`}
+      verb="Revive"
+      done={why ? `${name} is no longer killed, but still ${why}.` : `${name} is revived.`}
+      run={(reason) => call('flags.revive', { project, name, ifRevision: revision, reason })}
     >
       <p>{flag.audience}</p>
-      {staysOff && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
+      {why && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
+    </Dialog>
+  );
+}
+
+function Enable({ flag: { project, name, audience, revision } }: { flag: FlagInfo }) {
+  return (
+    <Dialog
+      title={`Enable ${name}?`}
+      verb="Enable"
+      done={`${name} is enabled.`}
+      run={(reason) => call('flags.enable', { project, name, ifRevision: revision, reason })}
+    >
+      <p>{audience}</p>
     </Dialog>
   );
 }
@@ -434,7 +471,7 @@ function Remove({ flag }: { flag: FlagInfo }) {
       isDangerous
       run={(reason) => call('flags.remove', { project, name, ifRevision: revision, reason })}
     >
-      <p>This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, switch it off instead.</p>
+      <p>This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, kill it instead.</p>
       <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );

@@ -26,8 +26,8 @@ export interface FlagsOptions<Declared = FlagDefaults> extends StartOptions {
    */
   readonly defaults?: Declared | undefined;
   /**
-   * Tells the command and the dashboard the names and types of `defaults`, with one write after the start. A failure of that write only
-   * causes a warning. Default: false.
+   * Tells the command and the dashboard the names and types of `defaults`, and the values of the booleans, with one write after the start.
+   * A failure of that write only causes a warning. Default: false.
    */
   readonly report?: boolean | undefined;
   /**

@@ -6,7 +6,8 @@ import { processOf, scriptName } from '../core/identity.ts';
 import { isObject } from '../core/json-text.ts';
 import { type Problem, parseRecord } from '../core/listings/listing.ts';
 import { type Declaration, type FlagType, flagTypes, typeOfFlag } from './definition/declaration.ts';
-import type { FlagInfo } from './editing/flag-info.ts';
+import { withDeclaredDefaults } from './editing/audience.ts';
+import type { DeclaredDefaults, FlagInfo } from './editing/flag-info.ts';
 import { FlagLayout, reportsRoot } from './layout.ts';
 
 /**
@@ -34,10 +35,12 @@ export interface FlagMismatch {
   readonly message: string;
 }
 
-/** Declaration of a flag by an application. Programs that share a name may declare different types. */
+/** Declaration of a flag by an application. Programs that share a name may declare different types and defaults. */
 export interface Use {
   readonly application: string;
   readonly type: FlagType;
+  /** Undefined for other types than boolean, and in the reports of 0.7.0 and older. */
+  readonly defaultValue: boolean | undefined;
 }
 
 /** Declarations by project and flag. */
@@ -55,10 +58,12 @@ interface Reporter {
 const retryMs = 10_000;
 /** Number of temporary failures after which the process warns. */
 const quietFailuresMax = 3;
+/** Number of applications that a sentence names for one default. */
+const namedMax = 5;
 
 /**
  * Writes the report of this process, until that succeeds or is refused. If another program of the same default name replaces it, holds a
- * copy on a lease until `signal` aborts. Leaves out the default values, which may be secret. Never rejects.
+ * copy on a lease until `signal` aborts. Has only the defaults of boolean flags, because others may be secret. Never rejects.
  */
 export async function writeReport({ client, project, declaration, signal, isRepeat }: Reporter): Promise<void> {
   const warn = (remedy: string, err?: unknown): void =>
@@ -68,7 +73,10 @@ export async function writeReport({ client, project, declaration, signal, isRepe
     return isRepeat ? undefined : warn('the client names no application: set its option identity, or remove the option report');
   const key = new FlagLayout(project).reports + namePart(application);
   const flags = Object.fromEntries([...declaration.flags].map(([name, { type }]) => [name, type]));
-  const text = JSON.stringify({ flags });
+  const booleans = [...declaration.flags].flatMap(([name, { type, defaultValue }]) => (type === 'boolean' ? [[name, defaultValue]] : []));
+  // The defaults have their own field, because older releases drop a report whose `flags` they do not understand.
+  const report = { flags, defaults: booleans.length === 0 ? undefined : Object.fromEntries(booleans) };
+  const text = JSON.stringify(report);
   const identity = client.context?.identity || undefined;
   const mayBeShared = identity?.application === undefined || scriptName.test(application);
   for (let failures = 1; !signal.aborted; failures++) {
@@ -78,7 +86,7 @@ export async function writeReport({ client, project, declaration, signal, isRepe
       if (!mayBeShared || !(await isReplaced(client, { key, text, revision }, signal))) return;
       const session = await client.session({ lazy: true });
       if (signal.aborted) return await session.close();
-      session.hold(`${key}-${randomId(client.runtime, { parts: 1 })}`, JSON.stringify({ flags, application }));
+      session.hold(`${key}-${randomId(client.runtime, { parts: 1 })}`, JSON.stringify({ ...report, application }));
       return void onAbort(signal, () => void session[Symbol.asyncDispose]());
     } catch (err) {
       if (signal.aborted || isConclaveError(err, 'client-closed') || (isRepeat && !isRetryable(err))) return;
@@ -115,27 +123,51 @@ export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): Report
     const [project, application, ...rest] = kv.key.slice(reportsRoot.length).split('/').map(nameOfPart);
     const declared = parseRecord(kv, problems, (json) => {
       if (!project || !application || rest.length > 0) throw new TypeError('the key of a report needs a project and an application');
-      const { flags, application: named } = Object(json) as Record<string, unknown>;
+      const { flags, defaults, application: named } = Object(json) as Record<string, unknown>;
       if (!isObject(flags) || !Object.values(flags).every((type) => flagTypes.includes(type as FlagType)))
         throw new TypeError('a report needs the field "flags", with the type of each flag');
-      return { application: typeof named === 'string' ? named : application, types: Object.entries(flags) as [string, FlagType][] };
+      const types = Object.entries(flags) as [string, FlagType][];
+      return { application: typeof named === 'string' ? named : application, types, defaults: Object(defaults) };
     });
     if (declared === undefined || !project) continue;
     const ofProject = reports.get(project) ?? new Map<string, Use[]>();
     reports.set(project, ofProject);
     for (const [name, type] of declared.types) {
       const uses = ofProject.get(name) ?? [];
-      if (!uses.some((use) => use.application === declared.application && use.type === type))
-        ofProject.set(name, [...uses, { application: declared.application, type }]);
+      const given: unknown = declared.defaults[name];
+      const defaultValue = type === 'boolean' && typeof given === 'boolean' ? given : undefined;
+      if (!uses.some((use) => use.application === declared.application && use.type === type && use.defaultValue === defaultValue))
+        ofProject.set(name, [...uses, { application: declared.application, type, defaultValue }]);
     }
   }
   return reports;
 }
 
-/** Adds the applications that declare a flag. */
+/** Adds the applications that declare a flag, and their defaults. */
 export function withApplications(flag: FlagInfo, reports: Reports): FlagInfo {
   const uses = reports.get(flag.project)?.get(flag.name);
-  return uses === undefined ? flag : { ...flag, declaredBy: applicationsOf(uses) };
+  if (uses === undefined) return flag;
+  const declared = { ...flag, declaredBy: applicationsOf(uses) };
+  const declaredDefaults = defaultsOf(uses);
+  if (declaredDefaults === undefined) return declared;
+  const audience = flag.state === 'enabled' ? flag.audience : withDeclaredDefaults(`${flag.audience}`, declaredDefaults.text);
+  return { ...declared, audience: `${audience}`, declaredDefaults };
+}
+
+/** Returns undefined unless an application declares the flag as a boolean. */
+export function defaultsOf(uses: readonly Use[]): DeclaredDefaults | undefined {
+  const booleans = uses.filter(({ type }) => type === 'boolean');
+  if (booleans.length === 0) return undefined;
+  const clauses = [true, false, undefined].flatMap((value) => {
+    const all = applicationsOf(booleans.filter(({ defaultValue }) => defaultValue === value));
+    if (all.length === 0) return [];
+    const names = all.length > namedMax ? [...all.slice(0, namedMax), `${all.length - namedMax} more`] : all;
+    const subject = names.length === 1 ? names[0] : `${names.slice(0, -1).join(', ')} and ${names.at(-1)}`;
+    return value === undefined
+      ? `the default of ${subject} is unknown`
+      : `${subject} ${all.length === 1 ? 'declares' : 'declare'} ${value}`;
+  });
+  return { hasTrue: booleans.some(({ defaultValue }) => defaultValue === true), text: clauses.join(', ') };
 }
 
 function applicationsOf(uses: readonly Use[]): string[] {
@@ -163,10 +195,7 @@ function mismatchOf(flag: FlagInfo | undefined, declared: readonly Use[] | undef
   const others = declared.filter(({ type }) => type !== stored);
   if (others.length === 0) return undefined;
   const applications = applicationsOf(others);
-  const uses = others
-    .map(({ application, type }) => `${application} (${type})`)
-    .sort()
-    .join(', ');
+  const uses = [...new Set(others.map(({ application, type }) => `${application} (${type})`))].sort().join(', ');
   return flag === undefined
     ? { kind: 'missing', applications, message: `it does not exist, so the default in the code applies in ${uses}` }
     : { kind: 'other-type', applications, message: `its type is ${stored}, so the default in the code applies in ${uses}` };

@@ -52,6 +52,11 @@ export function withPlainValue(audience: string, flag: FlagDefinition | null): s
   return audience.replace('"fixed" for everyone', () => `${shown} for everyone`);
 }
 
+/** Adds what applications declare to the sentence of a flag that is not enabled. Keeps its end, where `withoutSecrets` finds a value. */
+export function withDeclaredDefaults(audience: string, declared: string): string {
+  return audience.replace(callersDefault, () => `${callersDefault} (${declared})`);
+}
+
 /** Returns whether a sentence may leave out values or rules. */
 export function isAbridged(audience: string): boolean {
   return /\d listed |a long text|a custom |further rules/.test(audience);

@@ -36,8 +36,18 @@ export interface FlagInfo {
   readonly revision: string;
   /** Applications that declare it with `report`, sorted. Only the operations set it, and only if there is one. */
   readonly declaredBy?: readonly string[];
+  /** Only the operations set it, and only if an application declares the flag as a boolean. */
+  readonly declaredDefaults?: DeclaredDefaults;
   /** Result for the context that was passed; null without one. */
   readonly evaluation: FlagEvaluation | null;
+}
+
+/** Defaults of a boolean flag, as applications have reported them. A call can pass another default, and a report can be old. */
+export interface DeclaredDefaults {
+  /** Whether an application declares `true`, so that a kill may leave its feature on. */
+  readonly hasTrue: boolean;
+  /** Such as `cart declares true, web declares false`. Its wording may change. */
+  readonly text: string;
 }
 
 /** Result of a flag for a context. */

@@ -221,10 +221,7 @@ function hintFor(name: string, declared: Declared): string {
 }
 
 function declarers(uses: readonly Use[]): string {
-  return uses
-    .slice(0, namedMax)
-    .map(({ application, type }) => `${application} declares it as ${type}`)
-    .join(', ');
+  return [...new Set(uses.map(({ application, type }) => `${application} declares it as ${type}`))].slice(0, namedMax).join(', ');
 }
 
 function remedyFor(flag: unknown, uses: readonly Use[]): string {

@@ -32,13 +32,13 @@ import {
   importRules,
 } from '../../flags/editing/flag-editor.ts';
 import { type FlagFile, readFlagFile } from '../../flags/editing/flag-file.ts';
-import { exportOf, type FlagExport, type FlagInfo, flagsIn } from '../../flags/editing/flag-info.ts';
+import { type DeclaredDefaults, exportOf, type FlagExport, type FlagInfo, flagsIn } from '../../flags/editing/flag-info.ts';
 import type { FlagRule } from '../../flags/editing/flag-rules.ts';
 import type { ShortFlag } from '../../flags/editing/short-form.ts';
 import { FlagCompiler } from '../../flags/evaluation/flag-compiler.ts';
 import type { FlagRollBackOptions } from '../../flags/flags.ts';
 import { FlagLayout, flagsRoot, placeOf, reportsRoot } from '../../flags/layout.ts';
-import { type FlagMismatch, mismatchesOf, reportsIn, withApplications } from '../../flags/report.ts';
+import { defaultsOf, type FlagMismatch, mismatchesOf, reportsIn, withApplications } from '../../flags/report.ts';
 import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts';
 import { type CheckedFlagImport, checkRules, type FlagFileOptions, ImportCheck } from './import-check.ts';
 import { prepareRollout, type RolloutPlan } from './rollout-plan.ts';
@@ -50,6 +50,8 @@ export interface FlagFilter extends NameFilter {
   readonly project?: string | undefined;
   /** Evaluates each flag for this context. Default: none. */
   readonly context?: FlagContext | undefined;
+  /** @hidden Reads no report, so that none can delay the kill that follows. */
+  readonly skipsReports?: boolean | undefined;
 }
 
 /** Rule that flags refer to as `{ "$ref": name }`. */
@@ -85,6 +87,7 @@ const quiet: Logger = { debug() {}, info() {}, warn() {}, error() {} };
 const flagFilterRules = {
   ...filterRules,
   project: anything,
+  skipsReports: aBoolean,
   context: rule("an object, such as { targetingKey: 'ada' }", (value) => typeof value === 'object' && !Array.isArray(value)),
 };
 const flagHistoryRules = { ...historyRules, name: anything };
@@ -156,6 +159,12 @@ export class FlagOperations {
   watch(options: FlagFilter = {}): Feed<FlagList> {
     const checked = tables.watch.check(options);
     return watchListing(this.#operator.client, this.#query(checked));
+  }
+
+  /** @hidden Returns the field of that name of a listed flag, with one request for the reports. */
+  async declaredDefaults(project: string, name: string, options: CallOptions = {}): Promise<DeclaredDefaults | undefined> {
+    const { kvs } = await this.#operator.client.list(prefix(new FlagLayout(project).reports), readTable.check(options));
+    return defaultsOf(reportsIn(kvs, []).get(project)?.get(name) ?? []);
   }
 
   /** Returns the latest changes of a project, newest first. `changes.undo` takes their revisions. */
@@ -264,7 +273,7 @@ export class FlagOperations {
     return await (await editorOf(client, project)).setRules(name, rules, { ...checked, ...authorshipIn(checked, by) });
   }
 
-  /** Makes all callers get their default values. */
+  /** Makes all callers get their default values. A flag whose default is `true` then stays on. */
   kill(project: string, name: string, options: FlagChangeOptions = {}): Promise<Changed> {
     return this.#change(project, tables.edit, options, (editor, given) => editor.kill(name, given));
   }
@@ -336,7 +345,7 @@ export class FlagOperations {
     // A rule may read the time.
     const refreshMs = context === undefined ? undefined : 1_000;
     const { home, reports } = only === undefined ? { home: flagsRoot, reports: reportsRoot } : new FlagLayout(only);
-    return { subject: 'the flags', prefixes: [home, reports], build, refreshMs };
+    return { subject: 'the flags', prefixes: filter.skipsReports === true ? [home] : [home, reports], build, refreshMs };
   }
 }
 
