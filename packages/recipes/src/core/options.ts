@@ -98,7 +98,16 @@ function numberInText(value: unknown): unknown {
 /** Throws `invalid-argument` unless a value follows its rule. @param name - begins the message, such as `the amount` */
 export function assertValue(name: string, value: unknown, { expected, accepts }: Rule): void {
   if (value === undefined || value === null || !accepts(value))
-    throw invalidArgument(`${name} must be ${expected}, not ${describe(value)}`);
+    throw invalidArgument(`${name} must be ${expected}, not ${Array.isArray(value) ? describeList(value, accepts) : describe(value)}`);
+}
+
+/** Names the first entry for which a rule refuses a list. */
+function describeList(list: readonly unknown[], accepts: Rule['accepts']): string {
+  const at = list.findIndex((entry) => !accepts([entry]));
+  if (at < 0) return list.length === 0 ? 'an empty list' : `a list of ${list.length} entries`;
+  const entry = list[at];
+  const needsQuotes = (typeof entry === 'number' || typeof entry === 'boolean') && accepts([`${entry}`]);
+  return `a list with ${describe(entry)}${needsQuotes ? ': put that entry in quotes' : ''}`;
 }
 
 /** Longer strings are not quoted in errors. */

@@ -64,6 +64,9 @@ test('a definition of flagd with a field "rollout" stays a definition', async ()
 test.each([
   ['{ rollout: 10 }', '"rollout" of the flag dark must have options'],
   ['{ rollout: { percnt: 10 } }', /"rollout" of the flag dark is invalid: .*percnt/],
+  ['{ rollout: { users: [acme, 42] } }', 'not a list with 42: put that entry in quotes'],
+  ['{ rollout: { users: [acme, null] } }', /not a list with null$/],
+  ['{ rollout: { users: 42 } }', /not 42$/],
   ['{ rollout: { percent: 101 } }', 'from 0 to 100'],
   ['{ rollout: {}, percent: 10 }', 'the flag dark has "percent" beside "rollout"'],
   ['{ rollout: {}, description: 5 }', 'the description of the flag dark must be a text'],
