@@ -28,6 +28,7 @@ export interface FlagContent {
 
 /** Field of the metadata of a killed flag in a file, with the state of its definition. */
 const killedField = 'killedFrom';
+const definitionFields = new Set(['state', 'description', 'variants', 'defaultVariant', 'targeting', 'metadata']);
 const fileBytesMax = 4 * 1_024 * 1_024;
 
 /** File of flags that has been read. */
@@ -36,6 +37,8 @@ export interface ParsedFlagFile {
   readonly text: string | undefined;
   /** Field of that name, not yet validated. */
   readonly undeclared: unknown;
+  /** Fields that an import ignores, at the top of the file or in a definition. Each may be a flag with the wrong indentation. */
+  readonly ignoredFields: ReadonlySet<string>;
   /** Returns the content. A short form depends on the flag that it replaces. */
   contentOver(storedFlag: (name: string) => FlagDefinition): FlagContent;
 }
@@ -46,12 +49,12 @@ export async function readFlagFile(given: FlagFile<FlagDefinition | ShortFlag> |
   if (isText && given.length > fileBytesMax) throw invalidArgument('the file has more than 4 MiB: import its flags in parts');
   const text = isText ? (typeof given === 'string' ? withoutMark(given) : textOfFile(given, 'the file')) : undefined;
   const file: unknown = text === undefined ? given : await parse(text);
-  const { flags, $evaluators, metadata, evaluators, undeclared } = Object(file) as Record<string, unknown>;
+  const { $schema: _, flags, $evaluators, metadata, undeclared, ...others } = Object(file) as Record<string, unknown>;
   if (typeof flags !== 'object' || flags === null)
     throw invalidArgument(
       `a file of flagd needs the field "flags"${typeof file === 'string' ? ': pass the content of the file, not its path' : 'file' in Object(file) ? ': pass the field "file" of the export' : ''}`,
     );
-  if (evaluators !== undefined && $evaluators === undefined)
+  if (others['evaluators'] !== undefined && $evaluators === undefined)
     throw invalidArgument('a file of flagd has no field "evaluators": write "$evaluators"');
   for (const [name, value] of Object.entries({ $evaluators, metadata }))
     if (!isObject(value ?? {})) throw invalidArgument(`"${name}" in a file of flagd must be an object`);
@@ -69,7 +72,9 @@ export async function readFlagFile(given: FlagFile<FlagDefinition | ShortFlag> |
     flag: new Map([...flag].map(([name, entry]) => [name, withMetadata(expanded(name, entry, storedFlag(name)))])),
     evaluator,
   });
-  return { text, undeclared, contentOver };
+  const inDefinitions = [...flag.values()].flatMap((entry) => (isObject(entry) && 'variants' in entry ? Object.keys(entry) : []));
+  const ignoredFields = new Set([...Object.keys(others), ...inDefinitions.filter((field) => !definitionFields.has(field))]);
+  return { text, undeclared, ignoredFields, contentOver };
 }
 
 /** Returns a killed flag for a file. Every reader finds it disabled, and an import restores its state and its kill switch. */

@@ -1,7 +1,7 @@
 /** Finds the flags in the text of a valid file, for messages. JSON is YAML too. */
 import type { Document, Pair } from 'yaml';
 
-/** Place and spelling of a flag in its file. */
+/** Place and spelling of a flag in its file, or of a field that may be a misplaced flag. */
 export interface FileEntry {
   readonly line: number;
   /** Whether the flag is a plain value without quotes. */
@@ -28,7 +28,11 @@ export async function entriesIn(text: string): Promise<ReadonlyMap<string, FileE
       entries.set(nameOf(name), { line, isUnquoted: isScalar(value) && value.type === 'PLAIN' && value.tag === undefined });
     };
     for (const root of [document.contents, ...itemsOf(child(document.contents, 'items'))]) {
-      const flags = child(root, 'flags') ?? child(child(child(root, 'spec'), 'flagSpec'), 'flags');
+      const top = child(root, 'flags') === undefined ? child(child(root, 'spec'), 'flagSpec') : root;
+      const flags = child(top, 'flags');
+      // The flags come last, because they replace a field of the same name.
+      for (const { key } of [top, ...pairsOf(flags).map(({ value }) => resolved(value)), ...itemsOf(flags)].flatMap(pairsOf))
+        if (!entries.has(nameOf(key))) note(key, undefined);
       for (const { key, value } of pairsOf(flags)) note(key, resolved(value));
       for (const item of itemsOf(flags)) note(child(item, 'key'), item);
     }

@@ -104,3 +104,46 @@ test.for([
 ] as const)('refuses a mistake with "%s"', async ([message, text, options]) => {
   await expect((await setUp()).load(text, options)).rejects.toThrow(message);
 });
+
+const full = 'size:\n    state: ENABLED\n    variants: { a: 1 }\n    defaultVariant: a';
+
+test.for([
+  ['flags:\n  size: 2\npayments: false', 3],
+  [`flags:\n  ${full}\n    payments: false`, 6],
+  ['apiVersion: v1\nkind: FeatureFlag\nspec:\n  flagSpec:\n    flags:\n      size: 2\n    payments: false', 7],
+  ['{"flags": {"size": 2},\n"payments": false}', 2],
+] as const)('refuses the misplaced flag in %j, whether it is declared or stored', async ([text, line]) => {
+  const message = `f.yaml, line ${line}: payments: it is named like a flag`;
+  const declared = await setUp();
+  await declared.declare('cart', { payments: true, size: 1 });
+  await expect(declared.load(text, { allowNew: true })).rejects.toThrow(message);
+  const stored = await setUp();
+  await stored.load('flags: { payments: false }');
+  await expect(stored.load(text, { prune: true })).rejects.toThrow(message);
+  expect(await stored.names()).toEqual(['payments']);
+  expect((await stored.load(text, { wait: false })).warnings).toEqual([expect.stringContaining(message)]);
+});
+
+test.for([
+  'owner: shop\nflags:\n  size: 2',
+  'size: &size 2\nflags:\n  size: *size',
+  'metadata: { payments: shop }\nflags:\n  size: 2',
+  'flags:\n  size:\n    rollout:\n      values: { on: 2, off: 1 }\n      when:\n        payments: true',
+  `flags:\n  ${full}\n    owner: shop`,
+])('prunes a declared flag although %j has other fields', async (text) => {
+  const { load, declare, names } = await setUp();
+  await declare('cart', { payments: true, size: 1 });
+  await load('flags: { payments: false }');
+  expect(await load(text, { prune: true })).not.toHaveProperty('warnings');
+  expect(await names()).toEqual(['size']);
+});
+
+test('a refusal names the remedies for a report that another process has replaced', async () => {
+  const { load, declare } = await setUp();
+  await declare('cart', { payments: true, size: 1 });
+  await declare('cart', { size: 1 });
+  const file = 'flags: { payments: false, size: 2 }';
+  await expect(load(file)).rejects.toThrow(/failed deploy, restart one process.*web and worker share a name, give each/);
+  await declare('cart', { payments: true, size: 1 });
+  expect(await load(file)).not.toHaveProperty('warnings');
+});

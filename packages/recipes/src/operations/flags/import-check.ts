@@ -62,6 +62,8 @@ const pollMs = 250;
 const namedMax = 10;
 /** Number of new names that are compared with the declared ones. Each comparison passes all of those. */
 const hintsMax = 50;
+const lastReportWins =
+  '. If the file is right, the cause may be that only the last report of an application counts: after a failed deploy, restart one process; if programs such as web and worker share a name, give each its own identity.application';
 /** Older versions of YAML, and settings with a schema, read these words as booleans. */
 const booleanWords = new Map(Object.entries({ on: true, yes: true, off: false, no: false }));
 
@@ -91,20 +93,36 @@ export class ImportCheck {
   async run(): Promise<{ readonly warnings: readonly string[]; readonly mayPrune: boolean }> {
     const { wait, prune, allowNew, force } = this.#options;
     const warnings = await this.#sentences(await this.#bareWords());
-    if (wait !== true) return { warnings, mayPrune: true };
+    const stored = await this.#storedNames();
+    if (wait !== true) return { warnings: [...warnings, ...(await this.#sentences(this.#misplaced(stored)))], mayPrune: true };
     const exempt = exemptIn(this.#file);
     const declared = await this.#awaitReports(exempt);
-    if (this.#isUnattended(declared, exempt)) {
-      // A review shows the deletions that will follow the deploy.
-      const mayPrune = allowNew === true;
-      const effect = prune && !mayPrune ? ', and nothing is pruned until one does' : '';
-      const cause = `no application declares the flags of ${this.#project}, so the file was not checked${effect}`;
-      return { warnings: [...warnings, `${cause}: start the service with the options defaults and report`], mayPrune };
-    }
-    const faults = this.#faults(declared, exempt);
-    if (faults.length > 0 && force !== true) throw await this.#refusal(faults);
-    const failures = (await this.#sentences(faults)).map((sentence) => `the check has failed: ${sentence}`);
-    return { warnings: [...warnings, ...failures, ...(await this.#sentences(this.#doubts(declared, exempt)))], mayPrune: true };
+    const isUnattended = this.#isUnattended(declared, exempt);
+    const mismatches = isUnattended ? [] : this.#faults(declared, exempt);
+    const faults = [...this.#misplaced(new Set([...stored, ...declared.keys()])), ...mismatches];
+    if (faults.length > 0 && force !== true) throw await this.#refusal(faults, mismatches.length > 0);
+    warnings.push(...(await this.#sentences(faults)).map((sentence) => `the check has failed: ${sentence}`));
+    if (!isUnattended) return { warnings: [...warnings, ...(await this.#sentences(this.#doubts(declared, exempt)))], mayPrune: true };
+    // A review shows the deletions that will follow the deploy.
+    const mayPrune = allowNew === true;
+    const effect = prune && !mayPrune ? ', and nothing is pruned until one does' : '';
+    const cause = `no application declares the flags of ${this.#project}, so the file was not checked${effect}`;
+    return { warnings: [...warnings, `${cause}: start the service with the options defaults and report`], mayPrune };
+  }
+
+  /** Returns the names of the stored flags. Reads them only if the file has a field that could be one of them. */
+  async #storedNames(): Promise<ReadonlySet<string>> {
+    if (this.#file.ignoredFields.size === 0) return new Set();
+    const { deadlineMs, signal } = this.#options;
+    const start = `${new FlagLayout(this.#project).home}flag/`;
+    const { kvs } = await this.#client.list(prefix(start), { keysOnly: true, deadlineMs, signal });
+    return new Set(kvs.map(({ key }) => key.slice(start.length)));
+  }
+
+  /** Returns the known flags that the file has only as a field that the import ignores. */
+  #misplaced(known: ReadonlySet<string>): Finding[] {
+    const reason = (): string => 'it is named like a flag, but is not directly below "flags", so it is ignored: correct its indentation, or remove it';
+    return [...this.#file.ignoredFields].filter((name) => known.has(name) && !this.#flags.has(name)).map((name) => ({ name, reason, uses: [] }));
   }
 
   /** Reads the reports, again and again while they would stop the import or its pruning. */
@@ -173,7 +191,8 @@ export class ImportCheck {
       }));
   }
 
-  async #refusal(faults: readonly Finding[]): Promise<ConclaveError> {
+  /** @param hasMismatch - whether a report may be the cause, and not the file */
+  async #refusal(faults: readonly Finding[], hasMismatch: boolean): Promise<ConclaveError> {
     const { reports } = new FlagLayout(this.#project);
     const named = faults.slice(0, namedMax);
     const applications = [...new Set(named.flatMap(({ uses }) => uses.map(({ application }) => application)))].sort().slice(0, namedMax);
@@ -184,7 +203,7 @@ export class ImportCheck {
     const sentences = await this.#sentences(faults);
     return new ConclaveError({
       code: 'invalid-value',
-      message: `nothing was written: ${sentences.join('; ')}${outlasting}`,
+      message: `nothing was written: ${sentences.join('; ')}${hasMismatch ? lastReportWins : ''}${outlasting}`,
       outcome: 'not-applied',
       details: { key: new FlagLayout(this.#project).home, issues: sentences.map((message) => ({ message })) },
     });
