@@ -1,9 +1,12 @@
 // Tests of what the command says about declared flags, imports and plain values.
+
 import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
+import { join } from 'node:path';
 import { flags } from '@conclave/recipes';
 import { connect, prefix } from '@conclave/sdk';
-import { launchServer } from '@conclave/testkit';
+import { launchServer, ScratchDir } from '@conclave/testkit';
 import { beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest';
 import { hasTerminal, inProcess, inTerminal } from './conclave.ts';
 
@@ -176,6 +179,21 @@ test('a value revives no killed flag, also if that was removed', async () => {
   await run('flags remove shop size --yes');
   expect((await run('flags set shop size 40')).code).toBe(0);
   expect((await run('flags list shop')).stdout).toContain('callers get the default in their code; always 40 once revived');
+});
+
+test('a short export is YAML only for a YAML file, and the default export stays that of flagd', async () => {
+  using dir = new ScratchDir('export');
+  await run('flags import shop -', 'flags: { dark: { rollout: { users: [ada], percent: 25 } }, word: "off" }');
+  const exported = async (name: string, ...more: string[]): Promise<string> => {
+    await inProcess(['flags', 'export', 'shop', '--yes', '--output', join(dir.path, name), ...more], { url: url() }).ended;
+    return readFileSync(join(dir.path, name), 'utf8');
+  };
+  for (const name of ['a.yaml', 'b.YML'])
+    expect(await exported(name, '--short')).toBe('flags:\n  dark:\n    rollout:\n      users: [ada]\n      percent: 25\n  word: "off"\n');
+  const short = { flags: { dark: { rollout: { users: ['ada'], percent: 25 } }, word: 'off' } };
+  expect(JSON.parse(await exported('c.json', '--short'))).toEqual(short);
+  expect(JSON.parse((await run('flags export shop --short')).stdout)).toEqual(short);
+  expect(JSON.parse(await exported('d.yaml'))).toHaveProperty('$schema');
 });
 
 /** Stores a flag that is on, and the reports of its applications. */

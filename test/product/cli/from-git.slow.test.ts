@@ -284,8 +284,11 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   await serves(40, true);
   await shell.run(undo);
   await serves(30, true);
+  edit(flagsFile, 'dark-mode: false', 'dark-mode: { value: false, description: Dark colours }');
+  await shell.run('conclave flags import shop flags.yaml --yes');
   for (const file of [settingsFile, flagsFile]) rmSync(file);
   expect(await shell.run(exporting)).toContain('Left out as secret: login.');
+  expect(readFileSync(flagsFile, 'utf8')).toContain(`${blocksOf(page, ['yaml'])[3]}`.replace('flags:\n', ''));
   await shell.run(drift);
 }
 

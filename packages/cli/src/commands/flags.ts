@@ -342,7 +342,7 @@ const importFile: Command<FlagImportInput> = {
   summary: 'Write the flags of a file of flagd, in one transaction',
   details: [
     'It asks if a flag is changed, killed or removed, and warns if that replaces a change that no import has made. If one flag is invalid, nothing is written. "conclave flags undo" takes the whole import back.',
-    'In place of a definition, a flag may have a boolean, a number or a text, or "rollout" with the options of that function.',
+    'In place of a definition, a flag may have a boolean, a number or a text, or "rollout" with the options of that function. For a description, write { value, description }.',
     'With --wait, every flag must have a type that an application declares, or be in the list "undeclared" of the file. If nobody declares anything, it warns and prunes nothing.',
   ],
   examples: [['See what an import would change', 'conclave flags import shop flags.json --dry-run']],
@@ -362,16 +362,25 @@ const importFile: Command<FlagImportInput> = {
   run: importFlags,
 };
 
-const exportFile: Command<{ project: string; output?: string }> = {
+const exportFile: Command<{ project: string; output?: string; short?: boolean }> = {
   name: 'export',
   summary: 'Print the flags of a project as a file of flagd',
-  examples: [['Save the flags', 'conclave flags export shop --output flags.json']],
+  details: ['With --short, a file gets YAML if its name ends in .yaml or .yml. A killed flag always has its full definition.'],
+  examples: [
+    ['Save the flags', 'conclave flags export shop --output flags.json'],
+    ['Put them into git', 'conclave flags export shop --short --output flags.yaml'],
+  ],
   arguments: projectArgument,
-  options: { '-o, --output <file>': 'Write this file, whole or not at all', ...confirmOptions },
+  options: {
+    '-o, --output <file>': 'Write this file, whole or not at all',
+    '--short': 'Write a plain value or a rollout for each flag where that fits',
+    ...confirmOptions,
+  },
   complete: completeProjects,
-  async run({ project, output }, cli) {
+  async run({ project, output, short }, cli) {
     const ops = await cli.operations();
-    const { file, problems, revision } = await ops.flags.export(project, cli.request);
+    const shortForm = short === true ? await ops.flags.exportShort(project, cli.request) : undefined;
+    const { file, problems, revision } = shortForm ?? (await ops.flags.export(project, cli.request));
     for (const { name, state } of (await ops.flags.list({ project, ...cli.request })).flags)
       if (state === 'killed') cli.terminal.warn(`${name} is killed, so the file disables it: an import of the file kills it again`);
     const flags = Object.keys(file.flags).length;
@@ -380,7 +389,7 @@ const exportFile: Command<{ project: string; output?: string }> = {
       cli.terminal.printJson(file);
       for (const { key, message } of await cli.forPeople(problems)) cli.terminal.warn(`${key}: ${message}`);
     } else if (await cli.mayWrite(output)) {
-      await writeWhole(output, [`${jsonText(file, 2)}\n`]);
+      await writeWhole(output, [shortForm !== undefined && /\.ya?ml$/i.test(output) ? shortForm.yaml : `${jsonText(file, 2)}\n`]);
       cli.show({ file: output, flags, revision, problems }, `Wrote ${count(flags, 'flag')} to ${output}.`);
     }
   },

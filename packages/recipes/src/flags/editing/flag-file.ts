@@ -6,7 +6,7 @@ import { repeatedNames } from '../../core/files/json-fault.ts';
 import { faultAt, textOfFile } from '../../core/files/text-file.ts';
 import { isObject, withoutMark } from '../../core/json-text.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
-import { expanded, type ShortFlag } from './short-form.ts';
+import { expanded, type ShortFlag, shortened } from './short-form.ts';
 
 /** Content of a file of [flagd](https://flagd.dev/reference/flag-definitions/). An import also takes flags in a {@link ShortFlag} form. */
 export interface FlagFile<Flag = FlagDefinition> {
@@ -94,6 +94,23 @@ export function fromKilled(given: JsonValue): { readonly flag: JsonValue; readon
 export function toFlagFile({ flag, evaluator }: FlagContent): FlagFile {
   const file = { $schema: 'https://flagd.dev/schema/v0/flags.json', flags: Object.fromEntries(flag) };
   return (evaluator.size === 0 ? file : { ...file, $evaluators: Object.fromEntries(evaluator) }) as FlagFile;
+}
+
+/** Returns an exported file as a person would write it. */
+export function toShortFile({ $schema: _, flags, ...rest }: FlagFile): FlagFile<FlagDefinition | ShortFlag> {
+  return { flags: Object.fromEntries(Object.entries(flags).map(([name, flag]) => [name, shortened(flag)])), ...rest };
+}
+
+export async function toYaml(file: FlagFile<FlagDefinition | ShortFlag>): Promise<string> {
+  const { Document, isCollection, visit } = await import('yaml');
+  // Quotes texts such as `off`, which older versions of YAML read as booleans.
+  const document = new Document(file, { compat: 'yaml-1.1', aliasDuplicateObjects: false });
+  visit(document, {
+    Seq(_, list) {
+      list.flow = !list.items.some(isCollection);
+    },
+  });
+  return document.toString({ lineWidth: 0, blockQuote: false, flowCollectionPadding: false, doubleQuotedAsJSON: true });
 }
 
 /** Reads a flag of a list, which flagd accepts in place of an object. */

@@ -1,5 +1,8 @@
 import { flags, rollout } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
 import { cluster } from '@conclave/testing';
+import { repetitions } from '@conclave/testkit';
+import fc from 'fast-check';
 import { expect, test } from 'vitest';
 
 const file = `metadata: { team: shop }
@@ -70,6 +73,11 @@ test.each([
   ['{ rollout: { percent: 101 } }', 'from 0 to 100'],
   ['{ rollout: {}, percent: 10 }', 'the flag dark has "percent" beside "rollout"'],
   ['{ rollout: {}, description: 5 }', 'the description of the flag dark must be a text'],
+  ['{ value: true, size: 20 }', 'the flag dark has "size" beside "value"'],
+  ['{ value: true, rollout: {} }', 'the flag dark has "value" beside "rollout"'],
+  ['{ value: { a: 1 } }', '"value" of the flag dark must be a boolean, a number or a text'],
+  ['{ value: null, description: Dark }', '"value" of the flag dark must be'],
+  ['{ value: true, description: 5 }', 'the description of the flag dark must be a text'],
   ['{ percent: 50 }', 'write { rollout: { percent: 50 } } in a file, or rollout({ percent: 50 }) in code'],
   ['{ enabled: true, percent: 50 }', 'write { rollout: { percent: 50 } }'],
   ['{ enabled: true }', 'write just true in place of the object'],
@@ -135,4 +143,105 @@ test.for([
   await c.run(shop.set('dark', rollout({ percent: 10 })));
   await c.run(shop.set('dark', value));
   expect(seen).toEqual(codes);
+});
+
+test('a plain flag of a file can have a description, but for `fixed` that shape is an object', async () => {
+  const shape = { value: 20, description: 'Items on a page' };
+  await using shop = await flags(undefined, 'shop', { fixed: { layout: shape } });
+  await shop.import({ flags: { size: shape } });
+  await shop.import('flags: { size: { value: 30 } }');
+  expect(shop.number('size', 1)).toBe(30);
+  expect(shop.list().map(({ description }) => description)).toEqual([null, 'Items on a page']);
+  expect(shop.object('layout', {})).toEqual(shape);
+  await expect(shop.set('size', shape as never)).rejects.toThrow('value');
+});
+
+const oddTexts = [
+  'on',
+  'No',
+  '1.10',
+  '007',
+  '~',
+  'null',
+  '<<',
+  '*a',
+  'a: b',
+  '# a',
+  ' a ',
+  'a\r\nb\n',
+  '2020-01-01',
+  'ü🙂',
+  '\u0085\u00a0\u2028\ufeff',
+];
+const aText = fc.oneof(fc.constantFrom(...oddTexts), fc.string({ minLength: 1 }));
+const aName = fc.constantFrom('a', 'b.c', 'on', '7', '<<', 'value', 'rollout', 'a b', 'targetingKey');
+const aNumber = fc.oneof(fc.integer(), fc.constantFrom(0.5, 1e21, 1e-7));
+const aPlainValue = fc.oneof(fc.boolean(), aNumber, aText);
+const someValues = fc.oneof(aPlainValue, fc.array(aPlainValue, { minLength: 1, maxLength: 3 }));
+const aLimit = fc.oneof(aNumber, fc.constant('2.1.0'));
+const aTest = fc
+  .record(
+    { not: someValues, contains: aPlainValue, startsWith: aText, endsWith: aText, atLeast: aLimit, below: aLimit },
+    { requiredKeys: [] },
+  )
+  .filter((tests) => Object.keys(tests).length > 0);
+const aCondition = fc.dictionary(aName, fc.oneof(someValues, aTest), { minKeys: 1, maxKeys: 3 });
+const someOptions = fc.record(
+  {
+    users: fc.array(aText, { maxLength: 3 }),
+    when: fc.oneof(aCondition, fc.array(aCondition, { minLength: 1, maxLength: 3 })),
+    percent: fc.oneof(
+      fc.constantFrom(0, 100),
+      fc.integer({ min: 0, max: 10_000 }).map((weight) => weight / 100),
+    ),
+    splitBy: aName,
+    values: fc.oneof(fc.record({ on: aText, off: aText }), fc.constant({ on: { a: [1] }, off: {} })),
+  },
+  { requiredKeys: [] },
+);
+/** Entries of a file that have no short form. */
+const definitions = [
+  { ...rollout({ percent: 10 }), state: 'DISABLED' },
+  { ...rollout({ percent: 10 }), metadata: { team: 'shop' } },
+  { ...rollout({ users: ['ada'] }), defaultVariant: 'on' },
+  { ...rollout(), targeting: { if: [{ $ref: 'staff' }, 'on', null] } },
+  { state: 'ENABLED', variants: { fixed: { value: 1, description: 'a' } }, defaultVariant: 'fixed' },
+  { state: 'ENABLED', variants: { red: '#c00', blue: '#00c' }, defaultVariant: 'red' },
+  { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: null },
+];
+const anEntry = fc.record({
+  form: fc.oneof(fc.record({ value: aPlainValue }), fc.record({ rollout: someOptions }), fc.constantFrom(...definitions)),
+  described: fc.record({ description: aText }, { requiredKeys: [] }),
+  isKilled: fc.integer({ min: 0, max: 4 }).map((one) => one === 0),
+});
+
+test('a short export gives an empty project equal definitions, descriptions and kills, and is short where it can be', async () => {
+  await using c = await cluster({ size: 1 });
+  const { flags: ops } = operations(await c.client());
+  const contentOf = async (project: string) =>
+    (await ops.list({ project })).flags.map(({ name, state, description, definition }) => ({ name, state, description, definition }));
+  let projects = 0;
+  const property = fc.asyncProperty(fc.dictionary(aName, anEntry, { minKeys: 1 }), async (given) => {
+    const source = `source-${projects++}`;
+    const entries = Object.entries(given);
+    const file = {
+      flags: Object.fromEntries(entries.map(([name, { form, described }]) => [name, { ...form, ...described }])),
+      $evaluators: { staff: { ends_with: [{ var: 'email' }, '@example.com'] } },
+    };
+    const check = async (): Promise<void> => {
+      await ops.import(source, JSON.stringify(file));
+      for (const [name, { isKilled }] of entries) if (isKilled) await ops.kill(source, name);
+      const { file: short, yaml } = await ops.exportShort(source);
+      expect(short).not.toHaveProperty('$schema');
+      for (const [name, { form, isKilled }] of entries)
+        expect('variants' in Object(short.flags[name]), JSON.stringify(form)).toBe(isKilled || 'variants' in form);
+      for (const text of [Buffer.from(yaml), JSON.stringify(short)]) {
+        const copy = `copy-${projects++}`;
+        expect(await ops.import(copy, text)).not.toHaveProperty('warnings');
+        expect(await contentOf(copy)).toEqual(await contentOf(source));
+      }
+    };
+    await c.run(check());
+  });
+  await fc.assert(property, { numRuns: repetitions(30, 600), seed: 1 });
 });

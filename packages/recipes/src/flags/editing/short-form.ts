@@ -1,12 +1,15 @@
-/** Expands the short forms of a flags file into definitions of flagd. */
+/** Converts between the short forms of a flags file and definitions of flagd. */
+import { isDeepStrictEqual } from 'node:util';
 import { isConclaveError, type JsonValue } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { isObject } from '../../core/json-text.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
-import { keepingBucketsOf, type RolloutOptions, rollout } from './rollout.ts';
+import { conditionsOf, type FlagRuleCondition, operationOf, rulesOf, splitIn } from './flag-rules.ts';
+import { type FlagCondition, keepingBucketsOf, type RolloutOptions, rollout } from './rollout.ts';
 
 /**
- * Flag in a file: a value for everyone, or the options of `rollout`. The stored flag keeps its description, and its users their buckets.
+ * Flag in a file: a value for everyone, or the options of `rollout`. Without `description`, the stored flag keeps its own. Its users keep
+ * their buckets.
  *
  * @example
  * ```ts
@@ -15,7 +18,12 @@ import { keepingBucketsOf, type RolloutOptions, rollout } from './rollout.ts';
  * console.log(shop.number('page-size', 10)); // 20
  * ```
  */
-export type ShortFlag = boolean | number | string | { readonly rollout: RolloutOptions; readonly description?: string | undefined };
+export type ShortFlag =
+  | boolean
+  | number
+  | string
+  | { readonly value: boolean | number | string; readonly description?: string | undefined }
+  | { readonly rollout: RolloutOptions; readonly description?: string | undefined };
 
 /** Returns the definition that an entry of a file stands for. Any other entry stays as it is, for the validation. */
 export function expanded(name: string, given: unknown, old: FlagDefinition): unknown {
@@ -25,14 +33,24 @@ export function expanded(name: string, given: unknown, old: FlagDefinition): unk
   if (typeof given === 'boolean')
     return described({ state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: given ? 'on' : 'off' });
   if (typeof given === 'string' || typeof given === 'number') return described(always(given));
-  // flagd ignores unknown fields, so a definition may have one that is called rollout.
-  if (!isObject(given) || !('rollout' in given) || 'variants' in given) return given;
-  const { rollout: options, ...rest } = given;
+  // flagd ignores unknown fields, so a definition may have one that is called rollout or value.
+  const form = isObject(given) && !('variants' in given) ? ['rollout', 'value'].find((field) => field in given) : undefined;
+  if (form === undefined) return given;
+  const { [form]: options, ...rest } = given as Record<string, unknown>;
   const other = Object.keys(rest).find((field) => field !== 'description');
-  if (other !== undefined)
-    throw invalidArgument(`the flag ${name} has "${other}" beside "rollout": move it into "rollout", or write a definition of flagd`);
+  if (other !== undefined) {
+    const remedy = form === 'rollout' ? 'move it into "rollout"' : 'check its indentation';
+    throw invalidArgument(`the flag ${name} has "${other}" beside "${form}": ${remedy}, or write a definition of flagd`);
+  }
   if (typeof (rest['description'] ?? '') !== 'string')
     throw invalidArgument(`the description of the flag ${name} must be a text: put it in quotes`);
+  if (form === 'value') {
+    if (!isPlain(options))
+      throw invalidArgument(
+        `"value" of the flag ${name} must be a boolean, a number or a text: for an object, write a definition of flagd`,
+      );
+    return { ...(expanded(name, options, old) as FlagDefinition), ...rest };
+  }
   if (!isObject(options)) throw invalidArgument(`"rollout" of the flag ${name} must have options, such as { percent: 10 }`);
   try {
     return { ...described(JSON.parse(keepingBucketsOf(old, JSON.stringify(rollout(options))))), ...rest };
@@ -41,6 +59,50 @@ export function expanded(name: string, given: unknown, old: FlagDefinition): unk
       ? invalidArgument(`"rollout" of the flag ${name} is invalid: ${error.message}`)
       : error;
   }
+}
+
+/** Returns the short form that gives exactly this definition in an empty project, or else the definition. */
+export function shortened(flag: FlagDefinition): FlagDefinition | ShortFlag {
+  const { description, variants, defaultVariant, targeting } = flag;
+  const given = variants[defaultVariant ?? ''];
+  // An object could pass for a definition.
+  const value = isPlain(given) ? given : null;
+  const plain = description === undefined ? value : { value, description };
+  try {
+    const guess = targeting === undefined ? plain : { rollout: optionsOf(flag), ...(description !== undefined && { description }) };
+    return isDeepStrictEqual(expanded('', guess, Object()), flag) ? (guess as ShortFlag) : flag;
+  } catch (error) {
+    // The guess is no valid short form.
+    if (isConclaveError(error, 'invalid-argument')) return flag;
+    throw error;
+  }
+}
+
+/** Returns the options of `rollout`, if that has made the flag. For any other flag, they are a wrong guess. */
+function optionsOf(flag: FlagDefinition): RolloutOptions {
+  const rules = rulesOf(flag);
+  const users = rules.find(({ result }) => result.variant === 'on')?.conditions[0]?.values as readonly string[] | undefined;
+  const { conditions = [], result } = rules.find((rule) => rule.result.shares) ?? {};
+  const split = splitIn(result?.logic ?? null, flag);
+  const [operator, alternatives] = operationOf(conditions[0]?.logic);
+  const when = operator === 'or' ? alternatives.map((logic) => conditionOf(conditionsOf(logic))) : conditionOf(conditions);
+  const { on = null, off = null } = flag.variants;
+  return {
+    ...(users !== undefined && { users }),
+    ...(conditions.length > 0 && { when }),
+    percent: result?.shares?.find(({ variant }) => variant === 'on')?.percent ?? 0,
+    ...(split !== undefined && split.id.length > 0 && { splitBy: split.splitBy }),
+    ...((on !== true || off !== false) && { values: { on, off } }),
+  };
+}
+
+function conditionOf(tests: readonly FlagRuleCondition[]): FlagCondition {
+  const byAttribute = new Map<string, unknown>();
+  for (const { attribute = '', operator = 'is', values = [] } of tests) {
+    const given = values.length === 1 ? values[0] : values;
+    byAttribute.set(attribute, operator === 'is' ? given : { ...Object(byAttribute.get(attribute)), [operator]: given });
+  }
+  return Object.fromEntries(byAttribute) as FlagCondition;
 }
 
 export function isPlain(given: unknown): given is boolean | number | string {

@@ -4,7 +4,7 @@ import type { Document, Pair } from 'yaml';
 /** Place and spelling of a flag in its file, or of a field that may be a misplaced flag. */
 export interface FileEntry {
   readonly line: number;
-  /** Whether the flag is a plain value without quotes. */
+  /** Whether the flag has a plain value without quotes. */
   readonly isUnquoted: boolean;
 }
 
@@ -33,7 +33,7 @@ export async function entriesIn(text: string): Promise<ReadonlyMap<string, FileE
       // The flags come last, because they replace a field of the same name.
       for (const { key } of [top, ...pairsOf(flags).map(({ value }) => resolved(value)), ...itemsOf(flags)].flatMap(pairsOf))
         if (!entries.has(nameOf(key))) note(key, undefined);
-      for (const { key, value } of pairsOf(flags)) note(key, resolved(value));
+      for (const { key, value } of pairsOf(flags)) note(key, child(resolved(value), 'value') ?? resolved(value));
       for (const item of itemsOf(flags)) note(child(item, 'key'), item);
     }
   };

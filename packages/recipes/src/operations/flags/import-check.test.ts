@@ -105,6 +105,12 @@ test.for([
   await expect((await setUp()).load(text, options)).rejects.toThrow(message);
 });
 
+test('warns of an unquoted `off` beside a description', async () => {
+  const { load } = await setUp();
+  const { warnings } = await load('flags:\n  a: { value: off, description: A }\n  b: { value: "off" }', { wait: false });
+  expect(warnings).toEqual([expect.stringContaining('line 2: a: the value is read as a text')]);
+});
+
 const full = 'size:\n    state: ENABLED\n    variants: { a: 1 }\n    defaultVariant: a';
 
 test.for([

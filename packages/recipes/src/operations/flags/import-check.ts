@@ -121,8 +121,11 @@ export class ImportCheck {
 
   /** Returns the known flags that the file has only as a field that the import ignores. */
   #misplaced(known: ReadonlySet<string>): Finding[] {
-    const reason = (): string => 'it is named like a flag, but is not directly below "flags", so it is ignored: correct its indentation, or remove it';
-    return [...this.#file.ignoredFields].filter((name) => known.has(name) && !this.#flags.has(name)).map((name) => ({ name, reason, uses: [] }));
+    const reason = (): string =>
+      'it is named like a flag, but is not directly below "flags", so it is ignored: correct its indentation, or remove it';
+    return [...this.#file.ignoredFields]
+      .filter((name) => known.has(name) && !this.#flags.has(name))
+      .map((name) => ({ name, reason, uses: [] }));
   }
 
   /** Reads the reports, again and again while they would stop the import or its pruning. */

@@ -31,7 +31,7 @@ import {
   flagSource,
   importRules,
 } from '../../flags/editing/flag-editor.ts';
-import { type FlagFile, readFlagFile } from '../../flags/editing/flag-file.ts';
+import { type FlagFile, readFlagFile, toShortFile, toYaml } from '../../flags/editing/flag-file.ts';
 import { type DeclaredDefaults, exportOf, type FlagExport, type FlagInfo, flagsIn } from '../../flags/editing/flag-info.ts';
 import type { FlagRule } from '../../flags/editing/flag-rules.ts';
 import type { ShortFlag } from '../../flags/editing/short-form.ts';
@@ -197,6 +197,16 @@ export class FlagOperations {
     }
     const set = (await compilerOf(client, layout)).read([...keys.values()]);
     return { ...exportOf({ project, layout, set }), revision: `${revision}`, isSynced: true };
+  }
+
+  /** @hidden Returns an export with the short form of each flag that has one, also as YAML. */
+  async exportShort(
+    project: string,
+    options: CallOptions = {},
+  ): Promise<Listing & { readonly file: FlagFile<FlagDefinition | ShortFlag>; readonly yaml: string }> {
+    const exported = await this.export(project, options);
+    const file = toShortFile(exported.file);
+    return { ...exported, file, yaml: await toYaml(file) };
   }
 
   /** Writes the flags and evaluators of a file of flagd in one transaction, or previews that. */
