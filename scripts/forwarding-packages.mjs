@@ -23,9 +23,9 @@ export function writeForwardingPackages() {
   }
 }
 
-/** Returns the manifest without dependencies, and a file for each one that its exports name. */
+/** Returns the manifest without dependencies, and a file for each export and command. */
 function filesFor(dir) {
-  const { name, version, license, type, sideEffects, main, types, typesVersions, exports } = read(`${dir}/package.json`);
+  const { name, version, license, type, sideEffects, main, types, typesVersions, exports, bin = {} } = read(`${dir}/package.json`);
   const manifest = { name, version, license, type, sideEffects, main, types, typesVersions, exports };
   const files = { 'package.json': `${JSON.stringify(manifest, undefined, 2)}\n` };
   for (const file of Object.values(exports).flatMap(Object.values)) {
@@ -36,5 +36,7 @@ function filesFor(dir) {
     const exported = `export * from ${target};\n${hasDefault ? `export { default } from ${target};\n` : ''}`;
     files[file] = file.endsWith('.cjs') ? `module.exports = require(${target});\n` : exported;
   }
+  // For scripts that run a command by its path. With `bin` in the manifest, npm would link these in place of the root's commands.
+  for (const file of Object.values(bin)) files[file] = `import '${posix.join('conclave', dir, file)}';\n`;
   return files;
 }

@@ -56,6 +56,7 @@ const npm = (dir: string, ...args: string[]): Promise<string> =>
 /** Checks that the installed command runs. */
 async function checkCommand(dir: string): Promise<void> {
   const output = await run('npx', ['--no', '--', 'conclave-server', '--version'], { cwd: dir });
+  await run(process.execPath, ['node_modules/@conclave/server/bin/conclave-server.js', '--version'], { cwd: dir });
   if (!output.includes('Conclave Version: ')) throw new Error(`unexpected output of conclave-server --version: ${output}`);
 }
 
