@@ -29,14 +29,29 @@ const plainName = /^(?!root$|conclave(\/|$)|-)[\p{L}\p{N}_@%+=,.-]+(\/[\p{L}\p{N
 
 /** Returns the command that grants the keys, without the options that the user has already. Undefined if there is none. */
 export function accessCommandFor({ username, namespace }: Caller, keys: readonly RefusedKey[]): string | undefined {
-  // A rotation names the users of `cart` as `cart.2`, `cart.3` and so on.
-  const service = username.replace(/\.([2-9]|[1-9]\d+)$/, '');
+  const service = serviceOf(username);
   const isNameable = plainName.test(service) && (namespace === '' || plainName.test(namespace.replace(/\/$/, '')));
   if (!isNameable || !keys.every(({ key }) => key.startsWith(namespace))) return undefined;
   const options = new Set(keys.flatMap(({ key, isWrite }) => optionFor(service, { key: key.slice(namespace.length), isWrite }) ?? []));
   if (![...options].every((option) => option === operator || plainName.test(option.replace(/^\S+ /, '')))) return undefined;
   const words = options.has(operator) ? [operator] : [...options].slice(0, 6);
   return ['conclave access add', service, ...words, ...(namespace === '' ? [] : ['--namespace', namespace])].join(' ');
+}
+
+/** Returns the prefix that the role of a service covers, if a refused key has a name of the user's choice without that prefix. */
+export function missingPrefixFor({ username, namespace }: Caller, keys: readonly RefusedKey[]): string | undefined {
+  const service = serviceOf(username);
+  const lacksPrefix = (key: string): boolean => {
+    const name = key.startsWith('conclave/') ? nameIn(key) : key.replace(/^\0$/, '');
+    return name !== '' && !`${name}/`.startsWith(`${service}/`);
+  };
+  const isMissing = keys.some(({ key }) => key.startsWith(namespace) && lacksPrefix(key.slice(namespace.length)));
+  return isMissing && plainName.test(service) ? `${service}/` : undefined;
+}
+
+/** A rotation names the users of `cart` as `cart.2`, `cart.3` and so on. */
+function serviceOf(username: string): string {
+  return username.replace(/\.([2-9]|[1-9]\d+)$/, '');
 }
 
 /** Returns undefined for a key that the role of a service covers without an option. */

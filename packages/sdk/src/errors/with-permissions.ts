@@ -1,6 +1,6 @@
 import { KV, prefixEnd, type RequestOp, type TxnRequest } from '@conclave/protocol';
 import { toText } from '../kv/text.ts';
-import { accessCommandFor, type Caller } from './access-command.ts';
+import { accessCommandFor, type Caller, missingPrefixFor } from './access-command.ts';
 import { ConclaveError } from './conclave-error.ts';
 
 interface Keys {
@@ -70,7 +70,9 @@ function withNeeds(error: ConclaveError, needs: readonly Need[], caller?: Caller
   const needed = `this needs the permission ${named.slice(0, namedMax).join(', ')}${more}`;
   const refused = needs.map(([access, { key }]) => ({ key: toText(key).slice(0, 2 * keyCharactersMax), isWrite: access === 'write' }));
   const accessCommand = caller && accessCommandFor(caller, refused);
-  const byHand = 'Grant it to a role of this user, as with "conclave roles grant"';
+  const prefix = caller && missingPrefixFor(caller, refused);
+  const start = prefix === undefined ? 'Grant' : `If this user is a service, begin its own names with "${prefix}". Otherwise grant`;
+  const byHand = `${start} it to a role of this user, as with "conclave roles grant"`;
   if (accessCommand === undefined) return extended(error, `${needed}. ${byHand}, or repeat "conclave access add" with --shared or --env`);
   const caveat = accessCommand.includes(' --operator')
     ? 'which is for people, and allows all keys'

@@ -171,6 +171,19 @@ onEveryTarget('access', (target) => {
     await expect(attempt()).rejects.toThrow(`"conclave access add cart ${option}"`);
   });
 
+  test.each<[string, () => Promise<unknown>]>([
+    ['a lock', () => lock(quietCart, 'tenants/acme')],
+    ['a lock with a space', () => lock(quietCart, 'a b')],
+    ['a key as in Redis', () => quietCart.put('cart:cooldowns:7', '')],
+    ['a job', () => once(quietCart, 'migrations', () => {})],
+  ])('a refusal of %s first says to begin the name with the prefix', async (_, attempt) => {
+    await expect(attempt()).rejects.toThrow(/begin its own names with "cart\/"\. Otherwise grant/);
+  });
+
+  test('a refusal does not propose the prefix for a key that no name changes', async () => {
+    await expect(operations(quietCart).flags.kill('shop', 'new-checkout')).rejects.toThrow(/\. Grant it to a role/);
+  });
+
   test('a refusal proposes no command for a name that access refuses', async () => {
     await expect(lock(quietCart, 'a b')).rejects.toMatchObject({ ...denied, details: undefined });
   });
