@@ -144,6 +144,8 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
 
   /** Runs `body` under a lock, as `lock` of the recipes does. */
   lock<Result>(name: LockName, body: LockBody<Result>, options: LockOptions = {}): Promise<Result> {
+    // JavaScript callers may pass the options first, as the recipe allows.
+    if (typeof options === 'function' && typeof body !== 'function') return this.lock(name, options as LockBody<Result>, body);
     const { client } = this.#parts;
     const call = lock(client, name, body, client === undefined ? { ...options, fixed: true } : options);
     if (!this.#working.signal.aborted) return call;
@@ -170,6 +172,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
    * application is ready.
    */
   async schedule(name: string, pattern: string | ScheduleInterval, body: ScheduleBody, options: ScheduleOptions = {}): Promise<void> {
+    if (typeof options === 'function' && typeof body !== 'function') return await this.schedule(name, pattern, options, body);
     const { client } = this.#parts;
     // Without a store, the job is only checked.
     const open = (): Promise<Schedule> => schedule(client, name, pattern, body, client === undefined ? { ...options, fixed: [] } : options);

@@ -451,6 +451,14 @@ describe('Fastify', () => {
     expect((await create({ url: undefined, connect: undefined, client })).conclave.client).toBe(client);
   });
 
+  test('runs the body of a lock that follows its options, with fixed values as with a store', async () => {
+    for (const options of [{ fixed: {} }, {}]) {
+      const { conclave } = await create(options);
+      expect(await conclave.lock('pay', { timeoutMs: 60_000 } as never, (() => 'ran') as never)).toBe('ran');
+      await conclave.schedule('report', '0 3 * * *', { retries: 1 } as never, (() => {}) as never);
+    }
+  });
+
   test.for([null, false])('uses the store, and has no dashboard, if these options are %s', async (off) => {
     const app = await create({ fixed: off, dashboard: off });
     await lock(client, 'gate');
