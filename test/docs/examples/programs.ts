@@ -12,7 +12,7 @@ export interface ProgramOptions {
   readonly areIndependent?: boolean;
 }
 
-const importPattern = /^ *import [^;]*';.*\n/gm;
+export const importPattern = /^ *import [^;]*';.*\n/gm;
 const closingLines = /(?<=\n)(await \w+\.close\(\);.*\n)+$/;
 
 /** Returns true if the page says that its first example does not exit by itself. */
@@ -47,7 +47,7 @@ function joinBlocks(blocks: readonly string[], { before = '', after = '', areInd
 }
 
 /** Returns the import statements of some blocks, with each name once. */
-function importsOf(blocks: readonly string[]): readonly string[] {
+export function importsOf(blocks: readonly string[]): readonly string[] {
   const statements = blocks.flatMap((code) => code.match(importPattern) ?? []);
   const single = statements.flatMap((statement) => {
     const [, start, names, from] = /(import (?:type )?)\{([^}]*)\}( from '.*?';)/.exec(statement) ?? [];

@@ -37,10 +37,9 @@ export interface WatchPlan {
  * @example
  * ```ts
  * const orders = client.watch(prefix('orders/'));
- * orders.subscribe(async ({ key }) => {
+ * orders.subscribe(({ key }) => {
  *   orders.pause(); // the next event waits
- *   await client.put(`seen/${key}`, 'yes');
- *   orders.resume();
+ *   client.put(`seen/${key}`, 'yes').catch(console.error).finally(() => orders.resume());
  * });
  * orders.close(); // completes every subscription and loop
  * ```
@@ -58,7 +57,8 @@ export class Watch<T = WatchEvent> extends Feed<T> {
 
   /**
    * Stops the events of all present and future subscriptions at once, and pauses the server. Loops still take what is in their buffers.
-   * Unsubscribing, an aborted signal and closing end a paused watch at once, without the events that it holds. Idempotent.
+   * Unsubscribing, an aborted signal and closing end a paused watch at once, without the events that it holds. That can cut a
+   * transaction, so start the next watch at the revision of the last event, not after it, or use `client.consume`. Idempotent.
    */
   pause(): void {
     this.#plan.buffer.pause();

@@ -16,10 +16,9 @@ type Stored = WatchEmission<WatchOptions>;
  * ```ts
  * const scores = client.space('scores/', json());
  * const changes = scores.watch();
- * changes.subscribe(async ({ key }) => {
+ * changes.subscribe(({ key }) => {
  *   changes.pause(); // the next change waits
- *   await client.put(`seen/${key}`, 'yes');
- *   changes.resume();
+ *   client.put(`seen/${key}`, 'yes').catch(console.error).finally(() => changes.resume());
  * });
  * changes.close(); // completes every subscription and loop
  * ```
