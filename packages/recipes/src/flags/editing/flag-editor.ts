@@ -296,8 +296,8 @@ export class FlagEditor {
     const includes = (key: string): boolean => {
       const [kind, name = ''] = (key.startsWith(layout.home) && layout.parse(key)) || [];
       if (kind === undefined || writes.has(key)) return false;
-      // An import never removes a kill switch, so only the manual removal of one needs to be adopted.
-      return kind === 'kill' ? !now.keys.has(key) && content.flag.has(name) : prune || content[kind].has(name);
+      if (kind !== 'kill') return prune || content[kind].has(name);
+      return content.flag.has(name) && now.keys.has(key) === fromKilled(content.flag.get(name) as JsonValue).isKilled;
     };
     if (!isFixed) await adopt(client, { scope: layout.scope, now, includes, isOptional: !protectManual }, options);
     return { revision: `${revision}`, differences };

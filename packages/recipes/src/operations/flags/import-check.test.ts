@@ -153,3 +153,17 @@ test('a refusal names the remedies for a report that another process has replace
   await declare('cart', { payments: true, size: 1 });
   expect(await load(file)).not.toHaveProperty('warnings');
 });
+
+test('a file with a killed flag does not undo a revive, also after an earlier incident', async () => {
+  const { c, ops, load, declare } = await setUp();
+  await declare('cart', { payments: true });
+  const exported = async (): Promise<string> => JSON.stringify((await c.run(ops.flags.export('shop'))).file);
+  await load('flags: { payments: false }');
+  await c.run(ops.flags.kill('shop', 'payments').then(() => ops.flags.revive('shop', 'payments')));
+  await load(await exported());
+  await c.run(ops.flags.kill('shop', 'payments'));
+  const killed = await exported();
+  await load(killed);
+  await c.run(ops.flags.revive('shop', 'payments'));
+  await expect(load(killed)).rejects.toMatchObject({ code: 'conflict' });
+});
