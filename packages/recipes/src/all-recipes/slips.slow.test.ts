@@ -20,7 +20,7 @@ function slipsOf(text: string): Map<string, string> {
       const file = lines.toSpliced(at, count, ...changed).join('\n');
       if (file !== text && ![...slips.values()].includes(file)) slips.set(`${line.trim()} (${slip})`, file);
     };
-    for (const shift of [-4, -2, -1, 1, 2, 4].filter((one) => indentOf(line) + one >= 0)) {
+    for (const shift of [-4, -2, -1, 1, 2, 4, 6, -indentOf(line)].filter((one) => indentOf(line) + one >= 0)) {
       const shifted = block.map((one) => ' '.repeat(indentOf(one) + shift) + one.trimStart());
       add(`line by ${shift}`, 1, shifted.slice(0, 1));
       add(`block by ${shift}`, block.length, shifted);
@@ -92,19 +92,19 @@ test('the pipeline notices every slip in a file of flags that a name proves', as
     load: (text, options) => c.run(ops.import('shop', text, options)),
     read: async () => (await c.run(ops.export('shop'))).file,
   };
-  // Each of these is a valid file too: another list of users, or another variant, attribute or metadata.
+  // Each of these is a valid file too: another list of users, another variant, attribute or metadata, or a further field at the top.
   expect(await unnoticed(flagsFile, pipeline)).toMatchInlineSnapshot(`
     [
       "blue: '#00c' (line by -2)",
       "defaultVariant: red (line by 2)",
       "team: shop (line by -2)",
-      "size: 20 (line by 4)",
       "- ada (line by -2)",
       "- ada (line by -1)",
       "- ada (twice)",
       "- bob (line by 1)",
       "- bob (line by 2)",
       "- bob (line by 4)",
+      "- bob (line by 6)",
       "- bob (twice)",
       "percent: 50 (line by 2)",
     ]
@@ -149,6 +149,7 @@ test('the pipeline notices every slip in a file of settings that a name proves',
       "- b.example (line by 1)",
       "- b.example (line by 2)",
       "- b.example (line by 4)",
+      "- b.example (line by 6)",
       "- b.example (twice)",
       "region: eu (line by 2)",
     ]

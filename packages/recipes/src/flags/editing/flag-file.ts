@@ -6,7 +6,7 @@ import { repeatedNames } from '../../core/files/json-fault.ts';
 import { faultAt, textOfFile } from '../../core/files/text-file.ts';
 import { isObject, withoutMark } from '../../core/json-text.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
-import { expanded, type ShortFlag, shortened } from './short-form.ts';
+import { expanded, isPlain, type ShortFlag, shortened } from './short-form.ts';
 
 /** Content of a file of [flagd](https://flagd.dev/reference/flag-definitions/). An import also takes flags in a {@link ShortFlag} form. */
 export interface FlagFile<Flag = FlagDefinition> {
@@ -31,14 +31,21 @@ const killedField = 'killedFrom';
 const definitionFields = new Set(['state', 'description', 'variants', 'defaultVariant', 'targeting', 'metadata']);
 const fileBytesMax = 4 * 1_024 * 1_024;
 
+interface Strays {
+  /** Fields that an import ignores, at the top of the file or in a definition. */
+  readonly ignored: readonly string[];
+  /** Names of variants, metadata and attributes. */
+  readonly nested: readonly string[];
+}
+
 /** File of flags that has been read. */
 export interface ParsedFlagFile {
   /** Undefined if the file was given as an object. */
   readonly text: string | undefined;
   /** Field of that name, not yet validated. */
   readonly undeclared: unknown;
-  /** Fields that an import ignores, at the top of the file or in a definition. Each may be a flag with the wrong indentation. */
-  readonly ignoredFields: ReadonlySet<string>;
+  /** Names that may be flags with the wrong indentation. */
+  readonly strays: Strays;
   /** Returns the content. A short form depends on the flag that it replaces. */
   contentOver(storedFlag: (name: string) => FlagDefinition): FlagContent;
 }
@@ -72,9 +79,18 @@ export async function readFlagFile(given: FlagFile<FlagDefinition | ShortFlag> |
     flag: new Map([...flag].map(([name, entry]) => [name, withMetadata(expanded(name, entry, storedFlag(name)))])),
     evaluator,
   });
-  const inDefinitions = [...flag.values()].flatMap((entry) => (isObject(entry) && 'variants' in entry ? Object.keys(entry) : []));
-  const ignoredFields = new Set([...Object.keys(others), ...inDefinitions.filter((field) => !definitionFields.has(field))]);
-  return { text, undeclared, ignoredFields, contentOver };
+  return { text, undeclared, strays: straysIn(flag, others, metadata), contentOver };
+}
+
+/** Leaves out the names of the file's flags, unless the top of the file gives one of them another value. */
+function straysIn(flags: ReadonlyMap<string, unknown>, top: Readonly<Record<string, unknown>>, metadata: unknown): Strays {
+  const entries = [...flags.values()].filter(isObject);
+  const namesIn = (parts: readonly unknown[]): string[] =>
+    [...new Set(parts.filter(isObject).flatMap(Object.keys))].filter((name) => !flags.has(name));
+  const unknown = namesIn(entries.filter((entry) => 'variants' in entry)).filter((field) => !definitionFields.has(field));
+  const contradicted = Object.keys(top).filter((name) => isPlain(top[name]) && isPlain(flags.get(name)) && top[name] !== flags.get(name));
+  const nested = entries.flatMap((entry) => [entry['variants'], entry['metadata'], Object(entry['rollout']).when].flat());
+  return { ignored: [...namesIn([top]), ...contradicted, ...unknown], nested: namesIn([metadata, ...nested]) };
 }
 
 /** Returns a killed flag for a file. Every reader finds it disabled, and an import restores its state and its kill switch. */

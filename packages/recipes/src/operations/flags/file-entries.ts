@@ -9,7 +9,7 @@ export interface FileEntry {
 }
 
 export async function entriesIn(text: string): Promise<ReadonlyMap<string, FileEntry>> {
-  const { isAlias, isMap, isNode, isScalar, isSeq, LineCounter, parseAllDocuments } = await import('yaml');
+  const { isAlias, isMap, isNode, isScalar, isSeq, LineCounter, parseAllDocuments, visit } = await import('yaml');
   const lineCounter = new LineCounter();
   const entries = new Map<string, FileEntry>();
   const read = (document: Document): void => {
@@ -31,8 +31,7 @@ export async function entriesIn(text: string): Promise<ReadonlyMap<string, FileE
       const top = child(root, 'flags') === undefined ? child(child(root, 'spec'), 'flagSpec') : root;
       const flags = child(top, 'flags');
       // The flags come last, because they replace a field of the same name.
-      for (const { key } of [top, ...pairsOf(flags).map(({ value }) => resolved(value)), ...itemsOf(flags)].flatMap(pairsOf))
-        if (!entries.has(nameOf(key))) note(key, undefined);
+      if (isNode(top)) visit(top, { Pair: (_, { key }) => void (entries.has(nameOf(key)) || note(key, undefined)) });
       for (const { key, value } of pairsOf(flags)) note(key, child(resolved(value), 'value') ?? resolved(value));
       for (const item of itemsOf(flags)) note(child(item, 'key'), item);
     }

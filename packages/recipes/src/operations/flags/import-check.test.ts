@@ -133,8 +133,7 @@ test.for([
 test.for([
   'owner: shop\nflags:\n  size: 2',
   'size: &size 2\nflags:\n  size: *size',
-  'metadata: { payments: shop }\nflags:\n  size: 2',
-  'flags:\n  size:\n    rollout:\n      values: { on: 2, off: 1 }\n      when:\n        payments: true',
+  'size: &size 3\nflags:\n  size: { value: 2, description: Was 3 }',
   `flags:\n  ${full}\n    owner: shop`,
 ])('prunes a declared flag although %j has other fields', async (text) => {
   const { load, declare, names } = await setUp();
@@ -142,6 +141,29 @@ test.for([
   await load('flags: { payments: false }');
   expect(await load(text, { prune: true })).not.toHaveProperty('warnings');
   expect(await names()).toEqual(['size']);
+});
+
+test.for([
+  ['flags:\n  size: 2\nmetadata:\n  payments: false', 4],
+  [`flags:\n  ${full}\n    metadata:\n      payments: false`, 7],
+  ['flags:\n  size:\n    rollout:\n      values: { on: 2, off: 1 }\n      when:\n        payments: false', 6],
+] as const)(
+  'refuses a stored flag that moves into %j, but accepts that name beside the flag, and later without it',
+  async ([text, line]) => {
+    const { load, declare, names } = await setUp();
+    await declare('cart', { payments: true, size: 1 });
+    await load('flags: { payments: false }');
+    await expect(load(text, { prune: true })).rejects.toThrow(`f.yaml, line ${line}: payments: it is named like a flag`);
+    expect(await load(text.replace('flags:', 'flags:\n  payments: false'))).not.toHaveProperty('warnings');
+    expect(await load(text, { prune: true })).not.toHaveProperty('warnings');
+    expect(await names()).toEqual(['size']);
+  },
+);
+
+test('refuses a field at the top that contradicts a flag of the file', async () => {
+  const { load, declare } = await setUp();
+  await declare('cart', { payments: true });
+  await expect(load('flags:\n  payments: true\npayments: false')).rejects.toThrow('payments: it is named like a flag');
 });
 
 test('a refusal names the remedies for a report that another process has replaced', async () => {

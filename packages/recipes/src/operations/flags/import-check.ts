@@ -93,13 +93,13 @@ export class ImportCheck {
   async run(): Promise<{ readonly warnings: readonly string[]; readonly mayPrune: boolean }> {
     const { wait, prune, allowNew, force } = this.#options;
     const warnings = await this.#sentences(await this.#bareWords());
-    const stored = await this.#storedNames();
+    const stored = await this.#storedFlags();
     if (wait !== true) return { warnings: [...warnings, ...(await this.#sentences(this.#misplaced(stored)))], mayPrune: true };
     const exempt = exemptIn(this.#file);
     const declared = await this.#awaitReports(exempt);
     const isUnattended = this.#isUnattended(declared, exempt);
     const mismatches = isUnattended ? [] : this.#faults(declared, exempt);
-    const faults = [...this.#misplaced(new Set([...stored, ...declared.keys()])), ...mismatches];
+    const faults = [...this.#misplaced(stored, declared), ...mismatches];
     if (faults.length > 0 && force !== true) throw await this.#refusal(faults, mismatches.length > 0);
     warnings.push(...(await this.#sentences(faults)).map((sentence) => `the check has failed: ${sentence}`));
     if (!isUnattended) return { warnings: [...warnings, ...(await this.#sentences(this.#doubts(declared, exempt)))], mayPrune: true };
@@ -110,22 +110,27 @@ export class ImportCheck {
     return { warnings: [...warnings, `${cause}: start the service with the options defaults and report`], mayPrune };
   }
 
-  /** Returns the names of the stored flags. Reads them only if the file has a field that could be one of them. */
-  async #storedNames(): Promise<ReadonlySet<string>> {
-    if (this.#file.ignoredFields.size === 0) return new Set();
+  /** Returns the texts of the stored flags by name. Reads them only if the file has a name that could be one of them. */
+  async #storedFlags(): Promise<ReadonlyMap<string, string>> {
+    const { ignored, nested } = this.#file.strays;
+    if (ignored.length + nested.length === 0) return new Map();
     const { deadlineMs, signal } = this.#options;
     const start = `${new FlagLayout(this.#project).home}flag/`;
-    const { kvs } = await this.#client.list(prefix(start), { keysOnly: true, deadlineMs, signal });
-    return new Set(kvs.map(({ key }) => key.slice(start.length)));
+    const stored = new Map<string, string>();
+    for await (const { key, value } of this.#client.scan(prefix(start), { deadlineMs, signal })) stored.set(key.slice(start.length), value);
+    return stored;
   }
 
-  /** Returns the known flags that the file has only as a field that the import ignores. */
-  #misplaced(known: ReadonlySet<string>): Finding[] {
+  /** Returns the known flags that the file has in the wrong place. */
+  #misplaced(stored: ReadonlyMap<string, string>, declared: Declared = new Map()): Finding[] {
+    const { ignored, nested } = this.#file.strays;
+    // A variant or an attribute may have the name of a flag. It is a slip only if the name appears there just as a flag in use disappears.
+    const isMoved = (name: string): boolean =>
+      declared.has(name) && stored.has(name) && ![...stored.values()].some((text) => text.includes(JSON.stringify(name)));
+    const names = new Set([...ignored.filter((name) => stored.has(name) || declared.has(name)), ...nested.filter(isMoved)]);
     const reason = (): string =>
-      'it is named like a flag, but is not directly below "flags", so it is ignored: correct its indentation, or remove it';
-    return [...this.#file.ignoredFields]
-      .filter((name) => known.has(name) && !this.#flags.has(name))
-      .map((name) => ({ name, reason, uses: [] }));
+      'it is named like a flag, but is not directly below "flags": correct its indentation, or give it another name';
+    return [...names].map((name) => ({ name, reason, uses: [] }));
   }
 
   /** Reads the reports, again and again while they would stop the import or its pruning. */
