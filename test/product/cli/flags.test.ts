@@ -206,8 +206,9 @@ async function declare(reports: Readonly<Record<string, object>>): Promise<void>
 
 test('a kill takes the report of an older release as unknown, and keeps its JSON', async () => {
   await declare({ old: {}, odd: { defaults: { pay: 'true' } }, web: { defaults: { pay: false } } });
+  expect((await run('flags kill shop pay --dry-run')).stdout).toContain('web declares false, the default of odd and old is unknown.');
   const { stdout, stderr, code } = await run('flags kill shop pay --json');
-  expect(stderr).toBe('Reports say that web declares false, the default of odd and old is unknown.\n');
+  expect(stderr).toBe('');
   expect(JSON.parse(stdout)).toEqual({ revision: expect.stringMatching(/^[1-9]/) });
   expect(code).toBe(0);
 });
@@ -218,6 +219,29 @@ test('an import says that a killed flag keeps the default', async () => {
   const warning = 'pay is killed, and stays so until you revive it: callers get the default in their code (cart declares true)';
   expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toContain(warning);
   expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toBe('');
+});
+
+test('an import that disables a flag warns only if its default is true', async () => {
+  const file = 'flags: { pay: { state: DISABLED, variants: { on: true, off: false }, defaultVariant: "off" } }';
+  await declare({ web: { defaults: { pay: false } } });
+  expect((await run('flags import shop - --dry-run', file)).stderr).not.toContain('disables');
+  await declare({ cart: { defaults: { pay: true } } });
+  expect((await run('flags import shop - --dry-run', file)).stderr).toContain(
+    'disables pay, so callers get the default in their code (cart',
+  );
+});
+
+test('no preview or history says that a killed or disabled flag is off for everyone', async () => {
+  await run(
+    'flags import shop -',
+    'flags: { pay: true, old: { state: DISABLED, variants: { on: true, off: false }, defaultVariant: "off" } }',
+  );
+  await run('flags kill shop pay');
+  for (const line of ['flags set shop pay false --dry-run', 'flags history shop']) {
+    const { stdout } = await run(line);
+    expect(stdout).toContain('Everyone gets the default');
+    expect(stdout).not.toContain('Off for everyone');
+  }
 });
 
 test('a kill reads no report before its write, and ends although the store then hangs', async () => {

@@ -8,7 +8,9 @@ import { Program, run } from './program.ts';
 const [, installs = ''] = /Save it as `app.mts`, install (.*?)and run/s.exec(readFileSync('README.md', 'utf8')) ?? [];
 
 /** Packages that the README's programs need beside Conclave. */
-export const readmeLibraries: readonly string[] = [...installs.matchAll(/`(\S+)`/g)].map(([, name = '']) => name);
+export const readmeLibraries: readonly string[] = [...installs.matchAll(/`(\S+)`/g)].map(([, name = '']) =>
+  name === 'cockatiel' && process.version.startsWith('v20.') ? 'cockatiel@3' : name,
+);
 
 /** Pastes the README's examples into its first program, as it says, and runs that and the worker in a project. */
 export async function checkReadmePrograms(dir: string): Promise<void> {

@@ -199,13 +199,25 @@ const ofLostClaimIn060: Difference = {
   wrong: 'putIfAbsent rejected although it had written its key, and a repeat returned false. So nobody did the work of that key.',
 };
 
+const killedWrong = 'The list of flags said that nobody gets a killed flag. Its callers get their defaults, which may be true.';
+const ofKilledFlagIn = (file: string): Difference => ({
+  file,
+  test: 'creates, rolls out, kills, evaluates and copies flags',
+  wrong: killedWrong,
+});
+const ofKilledFlag = ofKilledFlagIn('test/product/cli/recipes.slow.test.ts');
+const ofKilledValues = all(killedWrong, [
+  ['test/product/cli/flags.test.ts', 'a value revives no killed flag, also if that was removed'],
+  ['test/product/cli/flags.test.ts', 'a kill during the question stops the write of a value'],
+]);
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differences: ByVersion<Difference> = {
   '0.2.0': [...correctedIn030, ...correctedAfter030],
-  '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
-  '0.4.0': [...ofCopiesIn040, ...ofSlowDisksIn040, ofPlainValues],
-  '0.5.0': [ofFailedLeaderIn050, ...ofGuessedRefusalsIn050, ofPlainValues],
-  '0.6.0': [ofPlainValues, ofLostClaimIn060],
+  '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030, ofKilledFlagIn('test/cli/recipes.test.ts')],
+  '0.4.0': [...ofCopiesIn040, ...ofSlowDisksIn040, ofPlainValues, ofKilledFlag],
+  '0.5.0': [ofFailedLeaderIn050, ...ofGuessedRefusalsIn050, ofPlainValues, ofKilledFlag],
+  '0.6.0': [ofPlainValues, ofLostClaimIn060, ofKilledFlag, ...ofKilledValues],
 };
 
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */

@@ -75,7 +75,8 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
 
 /**
  * Returns warnings for a change of type that `--wait` has not checked, and for the removal of a flag that an application declares. Also
- * lists the killed flags that the import changes, and in a dry run all of them, because an import revives none.
+ * lists the killed flags that the import changes, and in a dry run all of them, because an import revives none. Warns of a kill
+ * that leaves a feature on.
  */
 function warningsOf(
   { differences }: FlagImport,
@@ -95,8 +96,17 @@ function warningsOf(
   const killed = stored.filter(
     ({ name, state }) => state === 'killed' && (changes.has(name) ? changes.get(name)?.value !== null : isDryRun),
   );
+  const stopped = new Set(
+    differences.flatMap(({ name, action, value }) => (action === 'kill' || Object(value).state === 'DISABLED' ? name : [])),
+  );
+  const stayOn = stored.filter(
+    ({ name, state, declaredDefaults }) => state === 'enabled' && stopped.has(name) && declaredDefaults?.hasTrue,
+  );
   return [
     ...ofChanges,
+    ...stayOn.map(
+      (flag) => `the import kills or disables ${flag.name}, so callers get ${declaredDefault(flag)}: to turn it off, write false`,
+    ),
     ...killed.map((flag) => `${flag.name} is killed, and stays so until you revive it: callers get ${declaredDefault(flag)}`),
   ];
 }

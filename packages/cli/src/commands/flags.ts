@@ -397,7 +397,7 @@ const exportFile: Command<{ project: string; output?: string; short?: boolean }>
 
 const onHint = '"conclave flags set <project> <flag> true" gives a flag to everyone, and "conclave flags revive" ends a kill';
 const offHint =
-  '"conclave flags set <project> <flag> false" gives false to everyone, and "conclave flags kill" gives callers the default in their code';
+  '"conclave flags set <project> <flag> false" gives false to everyone, and "conclave flags kill <project> <flag>" gives callers the default in their code';
 
 export const flags: Command<{ project?: string }> = {
   ...list,
@@ -592,7 +592,8 @@ async function tellDefaults(flag: FlagInfo, cli: Context): Promise<void> {
   const { flags } = await cli.operations();
   const reading = flags.declaredDefaults(project, name, { deadlineMs: reportsDeadlineMs, ...cli.request });
   const declared = await cli.forPeople(await reading.catch((error: unknown) => ({ failure: failureOf(error).kind })));
-  if (declared === undefined) return;
+  const tell = (text: string): void => (cli.options.json === true ? undefined : cli.terminal.print(text));
+  if (declared === undefined) return tell('No application has reported its default.');
   if ('failure' in declared) {
     const cause =
       declared.failure === 'denied'
@@ -600,7 +601,7 @@ async function tellDefaults(flag: FlagInfo, cli: Context): Promise<void> {
         : 'the reports of applications could not be read within a second';
     return cli.terminal.say(`The defaults are unknown, because ${cause}.`);
   }
-  if (!declared.hasTrue) return cli.terminal.say(`Reports say that ${declared.text}.`);
+  if (!declared.hasTrue) return tell(`Reports say that ${declared.text}.`);
   cli.terminal.warn(`${declared.text}, so the feature can be on while ${name} is killed`);
   cli.terminal.say(
     'To turn it off, set the flag to false, and only then revive it:',

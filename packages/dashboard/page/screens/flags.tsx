@@ -24,7 +24,6 @@ const reasons: Readonly<Record<string, string>> = {
   STATIC: 'the flag has no rules',
   TARGETING_MATCH: 'by the rules',
   DEFAULT: 'no rule matches',
-  DISABLED: 'the flag is killed or disabled',
   ERROR: 'the flag cannot be evaluated',
 };
 
@@ -96,7 +95,7 @@ function Trial({ fault, children }: { fault: string | undefined; children?: Comp
   );
 }
 
-function Gets({ flag: { evaluation, declaredDefaults } }: { flag: FlagInfo }) {
+function Gets({ flag: { evaluation, state } }: { flag: FlagInfo }) {
   if (evaluation === null) return null;
   const { value, variant, reason } = evaluation;
   return (
@@ -110,8 +109,7 @@ function Gets({ flag: { evaluation, declaredDefaults } }: { flag: FlagInfo }) {
       )}{' '}
       <Muted>
         {variant !== null && `variant ${variant}, `}
-        {reasons[reason] ?? reason}
-        {value === null && declaredDefaults && `; ${declaredDefaults.text}`}
+        {reason === 'DISABLED' ? `the flag is ${state}` : (reasons[reason] ?? reason)}
       </Muted>
     </>
   );

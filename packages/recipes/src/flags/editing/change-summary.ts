@@ -55,7 +55,7 @@ export function sentenceOf(stored: object | undefined): string | undefined {
   if (stored === undefined || !('variants' in stored)) return undefined;
   try {
     const flag = stored as FlagDefinition;
-    return withPlainValue(audienceOf(flag, rulesOf(flag)), flag).slice(0, -1);
+    return withPlainValue(audienceOf(flag, rulesOf(flag), flag.state === 'DISABLED' ? 'disabled' : undefined), flag).slice(0, -1);
   } catch {
     // Other clients may write invalid flags, which are then shown as JSON.
     return undefined;

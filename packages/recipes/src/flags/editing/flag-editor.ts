@@ -482,7 +482,11 @@ export class FlagEditor {
       if (kind !== undefined && kind !== 'kill' && name !== '' && !content[kind].has(name))
         differences.push({ kind, name, action: 'remove', old: parsed(now, key) ?? null, value: null });
     }
-    return differences.map(withSummary).map(withAudiences);
+    const killed = new Set(differences.flatMap(({ name, action }) => (action === 'kill' ? name : [])));
+    return differences.map(withSummary).map((difference) => {
+      const wasKilled = difference.kind === 'flag' && now.keys.has(layout.keyOf('kill', difference.name));
+      return withAudiences(difference, wasKilled, wasKilled || killed.has(difference.name));
+    });
   }
 }
 
@@ -538,15 +542,16 @@ function withSummary(difference: FlagDifference): FlagDifference {
   return { ...difference, summary: kind === 'flag' ? summarizeFlagEdit(edit) : valueChange(edit.old, edit.value) };
 }
 
-function withAudiences(difference: FlagDifference): FlagDifference {
+function withAudiences(difference: FlagDifference, wasKilled: boolean, isKilled: boolean): FlagDifference {
   if (difference.kind !== 'flag') return difference;
-  const oldAudience = audienceIn(difference.old);
-  const audience = audienceIn(difference.value);
+  const oldAudience = audienceIn(difference.old, wasKilled);
+  const audience = audienceIn(difference.value, isKilled);
   return { ...difference, ...(oldAudience !== undefined && { oldAudience }), ...(audience !== undefined && { audience }) };
 }
 
-function audienceIn(stored: JsonValue): string | undefined {
+function audienceIn(stored: JsonValue, isKilled: boolean): string | undefined {
   const flag: FlagDefinition = Object(stored);
   if (sentenceOf(flag) === undefined) return undefined;
-  return withPlainValue(audienceOf(flag, rulesOf(flag), flag.state === 'DISABLED' ? 'disabled' : undefined), flag);
+  const state = isKilled ? 'killed' : flag.state === 'DISABLED' ? 'disabled' : undefined;
+  return withPlainValue(audienceOf(flag, rulesOf(flag), state), flag);
 }

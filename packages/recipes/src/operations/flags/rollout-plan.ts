@@ -48,13 +48,13 @@ export async function prepareRollout(target: FlagEditorInit, name: string, optio
   return { target, name, stages, percent, text: (now.keys.get(flagKey) as StoredKey).value, revision: `${now.revision}` };
 }
 
-/** Returns the definition of a flag. A check would pass for a flag that nobody gets, and prove nothing. */
+/** Returns the definition of a flag. A check would pass for a flag whose rule has no effect, and prove nothing. */
 function enabledFlag({ client, name: project, layout, compiler }: FlagEditorInit, name: string, now: Snapshot): FlagDefinition {
   const all = flagsIn({ project, layout, set: compiler.read([...now.keys.values()]) }, undefined, () => client.runtime.wall());
   const { state = 'invalid', definition } = all.find((one) => one.name === name) ?? {};
   if (state === 'enabled') return definition as FlagDefinition;
   const cure = { killed: 'revive it', disabled: 'set its state to ENABLED', invalid: 'set its whole definition' }[state];
-  throw invalidArgument(`the flag ${name} is ${state}, so no stage would reach anybody: ${cure} first`);
+  throw invalidArgument(`the flag ${name} is ${state}, so callers get the default in their code at every stage: ${cure} first`);
 }
 
 async function assertPermitted({ client, layout }: FlagEditorInit, name: string, { deadlineMs, signal }: RequestOptions): Promise<void> {
