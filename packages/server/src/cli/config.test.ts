@@ -236,6 +236,24 @@ test('parses --initial-cluster; without it, a member founds a cluster with its p
   expect(clusterOf('--name=')).toEqual({});
 });
 
+test.for([
+  ['initial-cluster', 'default=http://localhost:2380'],
+  ['host-whitelist', 'a.example'],
+  ['feature-gates', 'InitialCorruptCheck=true'],
+  ['peer-cert-allowed-cn', 'a'],
+  ['peer-cert-allowed-hostname', 'a.example'],
+  ['client-cert-allowed-hostname', 'a.example'],
+] as const)('accepts a comma too many in --%s, as etcd does', ([flag, value]) => {
+  const { initialCluster, initialCorruptCheck } = optionsOf([`--${flag}=${value}`]);
+  for (const text of [`${value},`, `,${value}`, `${value},,`])
+    expect(optionsOf([`--${flag}=${text}`])).toMatchObject({ initialCluster, initialCorruptCheck });
+  expect(Object.keys(optionsOf([`--${flag}=${value},`]).initialCluster ?? {})).toEqual(['default']);
+});
+
+test('refuses a comma too many in a list of URLs, as etcd does, and quotes the list and the entry', () => {
+  expect(refusal(['--listen-peer-urls=http://127.0.0.1:1,'])[1]).toMatch(/^invalid value "http:..127.0.0.1:1," .*unixs: ""$/);
+});
+
 test('accepts boolean flags alone or with a value after an equals sign', () => {
   expect(optionsOf(['--experimental-initial-corrupt-check']).initialCorruptCheck).toBe(true);
   expect(optionsOf(['--strict-reconfig-check=false', '--pre-vote=F'])).toMatchObject({ strictReconfigCheck: false, preVote: false });

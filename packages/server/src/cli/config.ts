@@ -238,7 +238,8 @@ function defaultCluster(name: string, peerUrls: readonly string[]): string {
 /** Parses `name=url,...`, where a name may appear several times. Does not check the URLs: most starts ignore them. */
 export function parseCluster(text: string): InitialCluster {
   const urlsByName = new Map<string, string[]>();
-  for (const entry of listOf(text)) {
+  // As in etcd, a comma too many is ignored. A loop in a template often leaves one.
+  for (const entry of listOf(text).filter((one) => one !== '')) {
     const equals = entry.indexOf('=');
     const [member, url] = equals < 0 ? [entry, ''] : [entry.slice(0, equals), entry.slice(equals + 1)];
     urlsByName.set(member, [...(urlsByName.get(member) ?? []), url]);

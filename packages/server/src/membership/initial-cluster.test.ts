@@ -16,7 +16,11 @@ describe('a founder', () => {
     ],
     [{ b: [url(1)], a: [url(1)] }, [url(1)], `initial cluster a=${url(1)},b=${url(1)} has duplicate url`],
     [{ a: [url(1)], b: ['foo'] }, [url(1)], 'error setting up initial cluster: URL scheme must be http, https, unix, or unixs: foo'],
-    [{ a: [''] }, [url(1)], 'error setting up initial cluster: URL scheme must be http, https, unix, or unixs: '],
+    [
+      { a: [''] },
+      [url(1)],
+      'error setting up initial cluster: URL scheme must be http, https, unix, or unixs: "". Write the entry "a" as NAME=URL',
+    ],
   ];
 
   it.each(cases)('of the cluster %j with the URLs %j is refused with etcd’s error', (initialCluster, peerUrls, message) => {

@@ -99,18 +99,19 @@ function refuseReturn({ id, clientUrls }: ExistingCluster['members'][number]): v
 
 function checkLocal(name: string, initialCluster: InitialCluster): readonly string[] {
   const urls = Object.values(initialCluster).flat();
-  for (const url of urls) checkInitialUrl(url);
+  for (const [member, listed] of Object.entries(initialCluster)) for (const url of listed) checkInitialUrl(member, url);
   const own = Object.hasOwn(initialCluster, name) ? initialCluster[name] : undefined;
   if (own === undefined) throw new InitialClusterError(`couldn't find local name "${name}" in the initial cluster configuration`);
   if (new Set(urls).size !== urls.length) throw new InitialClusterError(`initial cluster ${shown(initialCluster)} has duplicate url`);
   return own;
 }
 
-function checkInitialUrl(url: string): void {
+function checkInitialUrl(member: string, url: string): void {
   try {
     checkUrl(url);
   } catch (error) {
-    throw new InitialClusterError(`error setting up initial cluster: ${isError(error) ? error.message : String(error)}`);
+    const remedy = url === '' ? `. Write the entry ${JSON.stringify(member)} as NAME=URL` : '';
+    throw new InitialClusterError(`error setting up initial cluster: ${isError(error) ? error.message : String(error)}${remedy}`);
   }
 }
 
