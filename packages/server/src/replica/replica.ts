@@ -371,12 +371,12 @@ export class Replica<R> {
   }
 
   /**
-   * Sends a call to another member once, and resolves with its answer.
+   * Sends a call to another member once, and resolves with its answer. Waits for the request timeout, plus `workMs` for its work.
    *
    * Rejects with StatusError: the member's own, `request-timeout`, `request-timeout-connection-lost`, `server-stopped`.
    */
-  call(member: MemberId, method: PeerMethod, body: Uint8Array): Promise<Uint8Array> {
-    return this.#messaging.calls.call(member, method, body, { timeoutMs: this.#context.requestTimeoutMs, isForLeader: false });
+  call(member: MemberId, method: PeerMethod, body: Uint8Array, workMs = 0): Promise<Uint8Array> {
+    return this.#messaging.calls.call(member, method, body, { timeoutMs: this.#context.requestTimeoutMs + workMs, isForLeader: false });
   }
 
   /** Registers the handler of other members' {@link call}s, one for each method. */

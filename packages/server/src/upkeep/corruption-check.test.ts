@@ -1,8 +1,9 @@
 import { AlarmRequest, AlarmType, HashKVRequest, HashKVResponse } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
-import { StatusError } from '@conclave/wire';
+import { StatusError, sleep } from '@conclave/wire';
 import { expect, it } from 'vitest';
 import type { Applied } from '../apply/apply.ts';
+import { refusal } from '../refusal.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 
 type Handler = (body: Uint8Array, from: bigint) => Promise<Uint8Array>;
@@ -16,16 +17,22 @@ interface Differences {
   readonly lagging?: bigint;
   /** Member that stops after a check of 20 s. */
   readonly damaged?: bigint;
+  /** Time that each member takes for a hash. */
+  readonly hashesMs?: readonly number[];
+  /** Member that has compacted the revision of each comparison. */
+  readonly compacted?: bigint;
+  readonly intervalMs?: number;
 }
 
 /** Creates the members 1, 2, … with these hashes of their data. Member 1 leads. undefined: the member does not answer. */
 function cluster(
   hashes: readonly (number | undefined)[],
-  { compactRevisions = [], entryVersions = [], old = [], lagging, damaged }: Differences = {},
+  { compactRevisions = [], entryVersions = [], old = [], lagging, damaged, hashesMs = [], compacted, intervalMs = 1000 }: Differences = {},
 ) {
   const checked: bigint[] = [];
   let stopped: bigint | undefined;
-  const runtime = new VirtualRuntime();
+  const warnings: string[] = [];
+  const runtime = new VirtualRuntime({ log: { debug() {}, info() {}, warn: (_, message) => void warnings.push(message), error() {} } });
   const raised: bigint[] = [];
   const handlers = new Map<string, Handler>();
   const kinds: unknown[] = [];
@@ -44,7 +51,7 @@ function cluster(
       scrubber: { check },
       runtime,
       memberId,
-      intervalMs: 1000,
+      intervalMs,
       members: { list: () => list as never, clusterVersion: { version: '0.1.0', entryVersion: entryVersions[at] ?? 3 } },
       mvcc: {
         get revision() {
@@ -53,9 +60,11 @@ function cluster(
         get compactRevision() {
           return compactRevisions[at] ?? -1;
         },
-        hashKv: (revision, _slicer, kind) => {
+        hashKv: async (revision, _slicer, kind) => {
           kinds.push(kind);
-          return Promise.resolve({ hash: hash ?? 0, hashRevision: revision, compactRevision: compactRevisions[at] ?? -1 });
+          if (memberId === compacted) throw refusal('compacted');
+          if (hashesMs[at] !== undefined) await sleep(runtime, hashesMs[at]);
+          return { hash: hash ?? 0, hashRevision: revision, compactRevision: compactRevisions[at] ?? -1 };
         },
       },
       applier: { alarms: { list: () => raised.map((id) => ({ memberId: id, alarm: AlarmType.CORRUPT })) } as never },
@@ -66,7 +75,7 @@ function cluster(
           done(undefined);
         },
         onCall: (method, handler) => handlers.set(`${memberId} ${method}`, handler),
-        call: (member, method, body) => {
+        call: (member, method, body, workMs = 0) => {
           if (hashes[Number(member) - 1] === undefined || member === stopped)
             return Promise.reject(new StatusError(14, 'etcdserver: request timed out'));
           const { revision } = HashKVRequest.decode(body);
@@ -74,7 +83,8 @@ function cluster(
             return Promise.resolve(
               HashKVResponse.encode({ hash: hashes[Number(member) - 1]!, hashRevision: revision, compactRevision: -1 }),
             );
-          return handlers.get(`${member} ${method}`)?.(body, memberId) ?? Promise.resolve(HashKVResponse.encode({}));
+          const answer = handlers.get(`${member} ${method}`)?.(body, memberId) ?? Promise.resolve(HashKVResponse.encode({}));
+          return Promise.race([answer, sleep(runtime, 7_000 + workMs).then(() => Promise.reject(refusal('request-timeout')))]);
         },
         propose: (_kind, body): Promise<Applied> => {
           raised.push(AlarmRequest.decode(body).memberId);
@@ -83,8 +93,42 @@ function cluster(
       },
     });
   });
-  return { runtime, raised, checks, kinds, checked };
+  return { runtime, raised, checks, kinds, checked, warnings };
 }
+
+it('finds a difference if a hash takes longer than the request timeout', async () => {
+  const { runtime, raised, warnings } = cluster([7, 8, 7], { hashesMs: [9_000, 20_000, 9_000] });
+  await runtime.advance(600_000);
+  expect(raised).toEqual([2n]);
+  expect(warnings).toEqual([]);
+});
+
+it('warns of a running member that three comparisons in a row leave out', async () => {
+  const hashesMs = [100, 60_000, 100];
+  const { runtime, checks, warnings } = cluster([7, 7, 7], { hashesMs, intervalMs: 0 });
+  const compare = async (times: number): Promise<void> => {
+    for (let time = 0; time < times; time++) await runtime.run(checks[0]!.compare());
+  };
+  await compare(2);
+  hashesMs[1] = 100;
+  await compare(1);
+  hashesMs[1] = 60_000;
+  await compare(2);
+  expect(warnings).toEqual([]);
+  await compare(1);
+  expect(warnings).toEqual([expect.stringContaining('member 2 was left out of the last 3 comparisons')]);
+});
+
+it('does not warn of a member that is down, or has just compacted', async () => {
+  for (const { runtime, warnings } of [
+    cluster([7, undefined, 7]),
+    cluster([7, 7, 7], { compactRevisions: [-1, 3, -1] }),
+    cluster([7, 7, 7], { compacted: 2n }),
+  ]) {
+    await runtime.advance(60_000);
+    expect(warnings).toEqual([]);
+  }
+});
 
 it('compares again if the history is compacted between the hashes of the leader and the others', async () => {
   const compactRevisions = [2, 2, 2];

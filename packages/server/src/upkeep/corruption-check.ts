@@ -1,4 +1,4 @@
-import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType, HashKVRequest, HashKVResponse } from '@conclave/protocol';
+import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType, findWireError, HashKVRequest, HashKVResponse } from '@conclave/protocol';
 import { type Runtime, StatusError, sleep, type Timer } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
 import type { Applied, Applier } from '../apply/apply.ts';
@@ -32,6 +32,10 @@ const repeatsMax = 3;
 const repeatMs = 1_000;
 /** Times that a member is asked for the result of its own check, which takes seconds for each million keys. */
 const pollsMax = 300;
+/** Time that another member gets for its hash, on top of the request timeout, as a multiple of this member's time. */
+const hashTimeFactor = 3;
+/** Comparisons in a row that may leave out a running member without a warning. */
+const quietMissesMax = 2;
 
 /**
  * Negative revisions in a hash request, which start and poll a member's check of its own data. The verdict comes back in `hashRevision`. A
@@ -46,7 +50,8 @@ type DataHash = HashKVResponse;
 /**
  * Compares the data of the members. The leader requests the hash of all members at one revision. If they differ, each checks its own
  * data, and stops if that is damaged. If the others still differ, the leader raises the alarm CORRUPT for those that differ from the
- * majority. From then on the cluster refuses writes until an operator clears the alarm. Ignores members that do not answer.
+ * majority. From then on the cluster refuses writes until an operator clears the alarm. Ignores members that do not answer, and warns
+ * if a running member is left out again and again.
  */
 export class CorruptionCheck {
   readonly #options: CorruptionCheckOptions;
@@ -55,6 +60,12 @@ export class CorruptionCheck {
   readonly #call = { isCancelled: false };
   /** Result of the last check of this member's data that a comparison has asked for. */
   #verdict: number = verdicts.unchecked;
+  /** Time that this member took for its last hash. */
+  #hashMs = 0;
+  /** Members that gave no hash in the present comparison, for another reason than a compaction. */
+  readonly #unanswered = new Set<bigint>();
+  /** Number of the latest comparisons in a row that have left out a running member. */
+  #misses: ReadonlyMap<bigint, number> = new Map();
 
   constructor(options: CorruptionCheckOptions) {
     this.#options = options;
@@ -95,9 +106,26 @@ export class CorruptionCheck {
 
   /** Compares the members that answer, and raises the alarm for those that differ. Returns their ids. */
   async compare(): Promise<readonly bigint[]> {
+    this.#unanswered.clear();
     const { suspects } = await this.#findSuspects();
     for (const memberId of suspects) await this.#alarm(memberId);
+    await this.#countMisses();
     return suspects;
+  }
+
+  /** Warns of members that answer a question which costs nothing, but have given no hash several times in a row. */
+  async #countMisses(): Promise<void> {
+    const misses = new Map<bigint, number>();
+    for (const id of [...this.#unanswered]) {
+      if ((await this.#askOther(id, questions.poll, 'stored')) === undefined) continue;
+      const count = (this.#misses.get(id) ?? 0) + 1;
+      misses.set(id, count);
+      if (count <= quietMissesMax) continue;
+      const member = id.toString(16);
+      const message = `the data of member ${member} was left out of the last ${count} comparisons, because its hash did not arrive in time: check its CPU and its disk`;
+      this.#options.runtime.log.warn({ code: 'CONCLAVE_UPKEEP_FAILING', member }, message);
+    }
+    this.#misses = misses;
   }
 
   /** Compares this member with the others. Rejects if another member has different data, unless a majority has that of this one. */
@@ -172,7 +200,10 @@ export class CorruptionCheck {
   }
 
   async #ask(revision: number, kind: HashKind): Promise<Map<bigint, DataHash>> {
-    const hashes = new Map<bigint, DataHash>([[this.#options.memberId, await this.#answer(revision, kind)]]);
+    const { runtime, memberId } = this.#options;
+    const startedAt = runtime.monotonic();
+    const hashes = new Map<bigint, DataHash>([[memberId, await this.#answer(revision, kind)]]);
+    this.#hashMs = runtime.monotonic() - startedAt;
     await this.#askOthers(hashes, revision, kind);
     return hashes;
   }
@@ -194,10 +225,14 @@ export class CorruptionCheck {
 
   async #askOther(id: bigint, revision: number, kind: HashKind): Promise<DataHash | undefined> {
     const { replica, runtime } = this.#options;
+    const isHash = revision >= 0;
+    if (isHash) this.#unanswered.delete(id);
     try {
-      return HashKVResponse.decode(await replica.call(id, peerMethods[kind], HashKVRequest.encode({ revision })));
+      const workMs = isHash ? hashTimeFactor * this.#hashMs : 0;
+      return HashKVResponse.decode(await replica.call(id, peerMethods[kind], HashKVRequest.encode({ revision }), workMs));
     } catch (error) {
       if (!(error instanceof StatusError)) throw error;
+      if (isHash && findWireError(error.code, error.message)?.key !== 'compacted') this.#unanswered.add(id);
       runtime.log.debug({ member: id.toString(16), error: error.message }, 'could not compare a member');
       return undefined;
     }
