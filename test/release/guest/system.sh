@@ -55,7 +55,7 @@ make_kubernetes() {
 make_image() {
   cp -a base image
   inside image useradd --uid 1000 --create-home node
-  inside image apt-get install -y --no-install-recommends --download-only ca-certificates rclone
+  inside image apt-get install -y --no-install-recommends --download-only ca-certificates libjemalloc2 rclone
   mkdir image/srv/apt
   mv image/var/cache/apt/archives/*.deb image/srv/apt
   (cd image/srv/apt && dpkg-scanpackages . > Packages)
