@@ -38,6 +38,7 @@ const rows = [
   { title: 'lock(), 32 callers, warm', work: 'locks', callers: 32, floor: 1.3 },
   { title: 'a lock handed between two processes', work: 'turns', callers: 1, floor: 1 },
   { title: 'items of a queue done, 32 at a time', work: 'consume', callers: 32, floor: undefined },
+  { title: 'items of a queue done, 32 at a time, warm', work: 'consume', callers: 32, floor: undefined },
 ] as const;
 
 const root = resolve(import.meta.dirname, '..');
@@ -66,7 +67,7 @@ export async function benchProduction({ rounds, ms, etcd: version, before }: Pro
       for (let round = 0; round < rounds; round++)
         for (const { subject, figures } of all) {
           figures.push(await measure(subject, { ...order, ms }));
-          if (order.callers > 1) await settle(subject);
+          await settle(subject);
         }
       console.log(title);
       for (const { subject, figures } of all) print(subject, figures);
