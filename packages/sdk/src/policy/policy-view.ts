@@ -21,6 +21,9 @@ import { type Policy, PolicyCall } from './policy-call.ts';
  * Whatever the policy handles, a write is sent again only after the outcome `not-applied`, and a fallback replaces only the result of
  * `get` and `list`. `deadlineMs` limits each attempt, and `signal` ends the whole call.
  *
+ * Give a bulkhead a queue only on cockatiel 4. On version 3, a call that is cancelled in the queue can leave those behind it waiting
+ * while places are free, so that a write is sent much later.
+ *
  * @throws ConclaveError `invalid-argument`. Calls of the view also reject with `unavailable` for an open circuit, `too-many-requests` for a
  * full bulkhead, `deadline-exceeded` for a timeout, and `refused` for any other error of the policy, which is then the `cause`
  * @example
@@ -49,7 +52,7 @@ export function withPolicy<Fallback = never>(client: Namespace, policy: Policy<F
  * ```ts
  * import { bulkhead } from 'cockatiel';
  *
- * const shop = withPolicy(client, bulkhead(20, 100)).namespace('shop/');
+ * const shop = withPolicy(client, bulkhead(20)).namespace('shop/');
  * await shop.put('open', 'yes');
  * await shop.txn().if(key('open').exists()).then(put('sales', '0')).commit();
  * await shop.stm(async (tx) => tx.put('sales', `${Number(await tx.get('sales')) + 1}`));
