@@ -49,6 +49,17 @@ function stage(page: string, isSearched: boolean): void {
   write(join(staged, page), isSearched ? text : `---\nsearch: false\n---\n${text}`);
 }
 
+/** Writes the logo of the dashboard, in its colours for the light and the dark theme. */
+function writeLogos(): void {
+  const page = 'packages/dashboard/page';
+  const [, viewBox, shapes] =
+    /function Logo\(.*?(viewBox="[^"]*")[^>]*>(.*?)<\/svg>/s.exec(readFileSync(`${page}/parts.tsx`, 'utf8')) ?? [];
+  const [, light, dark] = /\.brand svg \{[^}]*light-dark\((#\w+), (#\w+)\)/.exec(readFileSync(`${page}/styles/frame.css`, 'utf8')) ?? [];
+  if (shapes === undefined || light === undefined) throw new Error(`the logo or its colours have moved in ${page}: update writeLogos`);
+  for (const [theme, fill] of Object.entries({ light, dark }))
+    write(`${staged}/public/logo-${theme}.svg`, `<svg xmlns="http://www.w3.org/2000/svg" ${viewBox} fill="${fill}">${shapes}</svg>`);
+}
+
 /** Writes a page for each entry point, and returns their entries for the sidebar. */
 async function writeApi(): Promise<readonly { text: string; link: string }[]> {
   const markdown = {
@@ -147,6 +158,7 @@ write(
   `---\n${readFileSync(`${tools}/home.yaml`, 'utf8')}---\n\n## A lock, with a server in your process\n\n${program}\n`,
 );
 cpSync(`${tools}/node_modules/mermaid/dist/mermaid.min.js`, `${staged}/public/mermaid.js`);
+writeLogos();
 sections.splice(-1, 0, { text: 'API reference', items: [...(await writeApi())] });
 write(`${staged}/sidebar.json`, JSON.stringify(sections.map((section, at) => ({ ...section, collapsed: at > 1 }))));
 

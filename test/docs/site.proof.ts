@@ -4,7 +4,7 @@ import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import type { AddressInfo } from 'node:net';
 import { join, resolve } from 'node:path';
 import express from 'express';
-import type { Browser, Page } from 'playwright-core';
+import type { Browser, Locator, Page } from 'playwright-core';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { launchBrowser } from '../product/dashboard/browser.ts';
 import { run } from '../release/package/program.ts';
@@ -36,6 +36,13 @@ async function openTab(width: number): Promise<Page> {
   const tab = await browser.newPage({ viewport: { width, height: 800 } });
   onTestFinished(() => tab.close());
   return tab;
+}
+
+/** Tells whether the whole element is within the window. */
+async function isOnScreen(element: Locator): Promise<boolean> {
+  const box = await element.boundingBox();
+  const { width, height } = element.page().viewportSize()!;
+  return box !== null && box.x >= 0 && box.y >= 0 && box.x + box.width <= width && box.y + box.height <= height;
 }
 
 test('every link and anchor of the site resolves', () => {
@@ -106,11 +113,49 @@ test('every diagram is drawn, and no page with one is wider than a phone', async
   }
 });
 
-test.for([390, 1_280, 1_440])('the landing page leads to the tutorial, and fits a window of %i px', async (width) => {
+test.for([390, 1_280, 1_440, 1_600])('the landing page leads to the tutorial, and fits a window of %i px', async (width) => {
   const tab = await openTab(width);
   await tab.goto(addressOf('index.md'));
   expect(await tab.locator('.VPHero a').first().getAttribute('href')).toBe('/docs/guides/tutorial.html');
   expect(await tab.evaluate('document.documentElement.scrollWidth')).toBe(width);
+});
+
+test.for([1_280, 1_440, 1_600])("the first screen shows the README's first program whole in a window of %i px", async (width) => {
+  const tab = await openTab(width);
+  await tab.goto(addressOf('index.md'));
+  const block = tab.locator('.VPHome pre');
+  expect(await block.textContent()).toBe(/^```ts\n(.*?)\n```/ms.exec(readFileSync('README.md', 'utf8'))?.[1]);
+  expect(await isOnScreen(block)).toBe(true);
+  expect(await block.evaluate(({ scrollWidth, clientWidth }) => scrollWidth - clientWidth)).toBe(0);
+});
+
+test.for([390, 1_280, 1_440, 1_600])("the first screen shows the dashboard's logo in a window of %i px, light and dark", async (width) => {
+  const circlesOf = (text = ''): string[] => text.match(/<circle [^>]*>/g) ?? [];
+  const circles = circlesOf(readFileSync('packages/dashboard/page/parts.tsx', 'utf8').split('function Logo(')[1]);
+  expect(circles).not.toEqual([]);
+  const tab = await openTab(width);
+  for (const colorScheme of ['light', 'dark'] as const) {
+    await tab.emulateMedia({ colorScheme });
+    await tab.goto(addressOf('index.md'));
+    const logo = tab.locator('img.logo:visible');
+    expect(await logo.getAttribute('src')).toBe(`/logo-${colorScheme}.svg`);
+    expect(circlesOf(read(`logo-${colorScheme}.svg`))).toEqual(circles);
+    expect(await logo.evaluate(({ naturalWidth }) => naturalWidth)).toBeGreaterThan(0);
+    expect(await isOnScreen(logo)).toBe(true);
+  }
+});
+
+test.for([390, 1_280, 1_440, 1_519, 1_520, 1_600])('"On this page" leads to a section in a window of %i px', async (width) => {
+  const tab = await openTab(width);
+  await tab.goto(addressOf('docs/guides/connections.md'));
+  const title = tab.getByText('On this page').filter({ visible: true });
+  await expect.poll(() => title.count(), patiently).toBe(1);
+  expect(await isOnScreen(title)).toBe(true);
+  // Opens the outline where it is a menu.
+  await title.click();
+  await tab.locator('.outline-link:visible', { hasText: 'Retry, circuit breaker' }).click();
+  await expect.poll(() => isOnScreen(tab.locator('h2', { hasText: 'Retry, circuit breaker' })), patiently).toBe(true);
+  expect(await isOnScreen(title)).toBe(true);
 });
 
 test.for([1_280, 1_440])("the sidebar is whole in a window of %i px, and opens only a newcomer's pages", async (width) => {

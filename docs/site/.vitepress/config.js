@@ -15,7 +15,7 @@ export default defineConfig({
   srcDir: '.cache/pages',
   outDir: '../../.cache/site',
   cacheDir: '.cache/vite',
-  head: [['link', { rel: 'icon', href: 'data:,' }]],
+  head: [['link', { rel: 'icon', href: '/logo-light.svg' }]],
   metaChunk: true,
   // The guides name addresses on the reader's machine.
   ignoreDeadLinks: 'localhostLinks',
@@ -34,6 +34,7 @@ export default defineConfig({
     },
   },
   themeConfig: {
+    logo: { light: '/logo-light.svg', dark: '/logo-dark.svg', alt: '' },
     nav: [
       { text: 'Tutorial', link: '/docs/guides/tutorial' },
       { text: 'Examples', link: '/examples/README' },
