@@ -450,12 +450,12 @@ describe('the policy of the manual', () => {
       expect(await failure(store.put('k', 'v', { lease: 1234n }))).toHaveProperty('code', 'lease-not-found');
   });
 
-  test('admits 120 calls at once', async () => {
+  test('admits 20 calls at once', async () => {
     const { c, client, failure, timesWritten } = await start();
     const store = documented(client);
-    const admitted = Promise.all(Array.from({ length: 120 }, () => store.put('k', 'v')));
+    const admitted = Promise.all(Array.from({ length: 20 }, () => store.put('k', 'v')));
     expect(await failure(store.put('k', 'v'))).toHaveProperty('code', 'too-many-requests');
     await c.run(admitted);
-    expect(await timesWritten()).toBe(120);
+    expect(await timesWritten()).toBe(20);
   });
 });
