@@ -258,7 +258,7 @@ pattern(
 /** Expects that another process can lead, and then leaves the election again. */
 async function expectFree(page: VirtualPage, name: string): Promise<void> {
   const stop = new AbortController();
-  await lead(page.other, name, { signal: stop.signal }, () => stop.abort());
+  await lead(page.other, name, { signal: stop.signal }, async () => stop.abort());
 }
 
 pattern("the README's worker survives an outage, and ends at SIGTERM", async (page) => {

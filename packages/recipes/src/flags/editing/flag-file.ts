@@ -113,7 +113,8 @@ export function toFlagFile({ flag, evaluator }: FlagContent): FlagFile {
 }
 
 /** Returns an exported file as a person would write it. */
-export function toShortFile({ $schema: _, flags, ...rest }: FlagFile): FlagFile<FlagDefinition | ShortFlag> {
+export function toShortFile(file: FlagFile): FlagFile<FlagDefinition | ShortFlag> {
+  const { $schema: _, flags, ...rest } = file;
   return { flags: Object.fromEntries(Object.entries(flags).map(([name, flag]) => [name, shortened(flag)])), ...rest };
 }
 
