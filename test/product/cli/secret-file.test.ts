@@ -60,6 +60,7 @@ test('lets a login in the URL win, and names the command that grants what that u
   const { stdout } = await asRoot('access add mail');
   const refused = await run(`lock outbox --secret-file ${secretFile} --timeout 60s -- true`, stdout.split('?')[0]);
   expect(refused).toMatchObject({ code: 5, stderr: expect.stringContaining('"conclave access add mail --shared outbox"') });
+  expect(refused.stderr).toContain('permission denied: if this user is a service, begin the name with "mail/"');
 });
 
 test('writes both authorities, which serve an older SDK, and which lead back to the newest pin', async () => {

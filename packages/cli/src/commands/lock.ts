@@ -175,7 +175,12 @@ async function takeTurn(subject: string, input: Input, cli: Context, contend: (t
       const keys = shellWord(`${cli.namespace ?? ''}${input.name}/`);
       const command = details?.['accessCommand'];
       const other = typeof command === 'string' ? `, or from "${command}" with the options that it had before` : '';
-      throw new Failure('denied', `permission denied: ${subject} needs "readwrite ${keys} --prefix", from "conclave roles grant"${other}`);
+      const prefix = details?.['namePrefix'];
+      const start = typeof prefix === 'string' ? `if this user is a service, begin the name with "${prefix}". Otherwise ` : '';
+      throw new Failure(
+        'denied',
+        `permission denied: ${start}${subject} needs "readwrite ${keys} --prefix", from "conclave roles grant"${other}`,
+      );
     } else throw error;
   } finally {
     notice.cancel();

@@ -77,10 +77,17 @@ function withNeeds(error: ConclaveError, needs: readonly Need[], caller?: Caller
   const caveat = accessCommand.includes(' --operator')
     ? 'which is for people, and allows all keys'
     : 'adding the options that it had before';
-  return extended(error, `${needed}. ${byHand}, or run "${accessCommand}", ${caveat}`, { accessCommand });
+  return extended(error, `${needed}. ${byHand}, or run "${accessCommand}", ${caveat}`, {
+    accessCommand,
+    ...(prefix !== undefined && { namePrefix: prefix }),
+  });
 }
 
-function extended({ code, message, outcome, grpcCode }: ConclaveError, more: string, details?: { accessCommand: string }): ConclaveError {
+function extended(
+  { code, message, outcome, grpcCode }: ConclaveError,
+  more: string,
+  details?: { accessCommand: string; namePrefix?: string },
+): ConclaveError {
   return new ConclaveError({ code, message: `${message}: ${more}`, outcome, grpcCode, details });
 }
 
