@@ -113,7 +113,7 @@ export class ImportCheck {
   /** Returns the texts of the stored flags by name. Reads them only if the file has a name that could be one of them. */
   async #storedFlags(): Promise<ReadonlyMap<string, string>> {
     const { ignored, nested } = this.#file.strays;
-    if (ignored.length + nested.length === 0) return new Map();
+    if (ignored.length === 0 && (nested.length === 0 || this.#options.wait !== true)) return new Map();
     const { deadlineMs, signal } = this.#options;
     const start = `${new FlagLayout(this.#project).home}flag/`;
     const stored = new Map<string, string>();
