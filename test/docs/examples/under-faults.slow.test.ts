@@ -10,7 +10,7 @@ import { type Fault, VirtualPage } from './virtual-page.ts';
 const guide = (name: string): string => `docs/guides/${name}.md`;
 const faults: readonly Fault[] = ['lost request', 'lost response', 'short outage', 'long outage', 'shutdown', 'shutdown in an outage'];
 /** Number of calls that get each fault, in a pattern that never stops calling. */
-const callsMax = 10;
+const callsMax = 25;
 /** Time after which every outage is over, and every lease of it has expired. */
 const recoveryMs = 120_000;
 
@@ -127,9 +127,11 @@ async function changeAndUndo(page: VirtualPage, path: string, values: readonly s
 
 pattern('a pool follows its setting, and the old one is closed', async (page) => {
   const open = new Set<{ readonly host: string }>();
+  let opens = 0;
   const openPool = async ({ host }: { host: string }) => {
     await page.sleep(host === 'far.example' ? 3_000 : 50);
-    if (host === 'bad.example') throw new Error('no such host');
+    // A good host fails too, also at the start.
+    if (host === 'bad.example' || opens++ % 2 === 0) throw new Error('no such host');
     const pool = { host, end: () => page.sleep(100).then(() => open.delete(pool)) };
     open.add(pool);
     return pool;
@@ -183,11 +185,12 @@ pattern('a poller follows its interval, never overlaps, and survives a failed po
 });
 
 pattern('a routing table ends with the routes of the store', async (page) => {
-  const { routes } = await page.run(guide('watches'), 'auditTime(', { given: { prefix }, takes: ['routes'], until: 'const rebuilt' });
+  const { routes } = await page.run(guide('watches'), 'auditTime(', { given: { prefix }, takes: ['routes'], until: 'await client.put' });
   let table: Map<string, string> | undefined;
   let failure: unknown;
   routes.subscribe({ next: (now: Map<string, string>) => (table = now), error: (error: unknown) => (failure = error) });
-  await page.sleep(100);
+  await page.sleep(1_000);
+  expect(table?.size).toBe(0);
   page.arm();
   for (const address of ['10.0.0.7', '10.0.0.8', '10.0.0.9', '10.0.0.7'])
     await page.other.put('cart/routes/eu', address).then(() => page.sleep(150));
@@ -196,10 +199,15 @@ pattern('a routing table ends with the routes of the store', async (page) => {
 });
 
 pattern('a subscriber that pauses its watch goes on after a failed write', async (page) => {
-  await page.run(guide('watches'), '.pause()', { given: { prefix } });
+  let inFlight = 0;
+  const put = (key: string, value: string): Promise<unknown> => {
+    expect(++inFlight).toBe(1);
+    return page.client.put(key, value).finally(() => inFlight--);
+  };
+  await page.run(guide('watches'), '.pause()', { given: { prefix, client: { watch: page.client.watch.bind(page.client), put } } });
   await page.sleep(100);
   page.arm();
-  for (const id of [1, 2, 3]) await page.other.put(`cart/payments/${id}`, 'paid');
+  await Promise.all([1, 2, 3].map((id) => page.other.put(`cart/payments/${id}`, 'paid')));
   await page.sleep(recoveryMs);
   if (page.isShutDown) return;
   expect(Object.keys(await valuesBelow(page, 'cart/receipts/')).length + page.errors.length).toBeGreaterThanOrEqual(3);
@@ -220,6 +228,7 @@ pattern(
     page.caller.signal.addEventListener('abort', () => first.controller.abort());
     page.arm();
     await page.sleep(100);
+    const hasStarted = (await page.other.get('cart/billing/cursor')) !== undefined;
     for (const order of ['a pear', 'a plum', 'a pear']) await page.other.put('cart/orders/2', order);
     await page.sleep(recoveryMs);
     const isStopped = page.isShutDown || page.caller.signal.aborted;
@@ -232,7 +241,9 @@ pattern(
     next.controller.abort();
     await next.ended;
     expect(await valuesBelow(page, 'cart/bills/')).toEqual({ 1: 'two apples', 2: 'a pear' });
-    expect((await page.other.get('cart/bills/2'))?.version).toBeLessThanOrEqual(3n);
+    // Only a consumer that has not yet recorded its start may take several changes as one.
+    const versions = hasStarted ? [3n] : [1n, 2n, 3n];
+    expect(versions).toContain((await page.other.get('cart/bills/2'))?.version);
   },
   ['caller gives up'],
 );
@@ -242,7 +253,7 @@ pattern(
   async (page) => {
     const { store } = await page.run(guide('connections'), 'circuitBreaker(', { takes: ['store'], until: 'await store.put' });
     page.arm();
-    const write = (at: number) => outcomeOf(store.put(`app/orders/${at}`, 'paid', { signal: at < 25 ? page.caller.signal : undefined }));
+    const write = (at: number) => outcomeOf(store.put(`app/orders/${at}`, 'paid', { signal: at < 40 ? page.caller.signal : undefined }));
     const writes = await Promise.all(Array.from({ length: 50 }, (_, at) => write(at)));
     await page.sleep(recoveryMs);
     const versions = new Map((await page.other.list(prefix('app/orders/'))).kvs.map(({ key, version }) => [key, version]));
@@ -250,6 +261,7 @@ pattern(
       const allowed = error === undefined ? [1n] : error.outcome === 'unknown' ? [undefined, 1n] : [undefined];
       expect(allowed).toContain(versions.get(`app/orders/${at}`));
     }
+    page.disarm();
     if (!page.isShutDown) expect((await write(50)).error).toBeUndefined();
   },
   ['caller gives up'],
@@ -291,10 +303,12 @@ pattern('a migration that was recorded does not run again', async (page) => {
   page.arm();
   const first = await outcomeOf(page.run(guide('jobs'), 'keepSeconds: Infinity', { takes: ['ran'] }));
   const runs = (): number => page.printed.filter((line) => line.startsWith('adds a column')).length;
+  const runsOfFirst = runs();
   const second = await page.run(guide('jobs'), 'keepSeconds: Infinity', { given: { client: page.other }, takes: ['ran'] });
-  // The page admits a repeat if the first process has not recorded its run.
-  if (first.error === undefined) expect([first.value?.['ran'], second['ran'], runs()]).toEqual([true, false, 1]);
-  else expect(runs()).toBeGreaterThanOrEqual(1);
+  if (first.error === undefined) expect([first.value?.['ran'], second['ran']]).toEqual([true, false]);
+  expect(runsOfFirst).toBeLessThanOrEqual(1);
+  expect(runs()).toBe(runsOfFirst + Number(second['ran']));
+  expect(runs()).toBeGreaterThanOrEqual(1);
 });
 
 pattern('a guarded write under a lock succeeds or rejects, and the lock becomes free', async (page) => {

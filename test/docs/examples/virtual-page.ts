@@ -123,7 +123,7 @@ export class VirtualPage {
     if (!this.#process.emit('SIGTERM')) void this.shutDown();
   }
 
-  /** Stops the process, and expects that it leaves no timer, connection or unhandled rejection. */
+  /** Stops the process, and expects that it closes its client, and leaves no timer or unhandled rejection. */
   async expectCleanEnd(): Promise<void> {
     this.disarm();
     this.stop();
@@ -206,6 +206,7 @@ const modules: Readonly<Record<string, Names>> = {
   cockatiel: await import('cockatiel'),
   'node:crypto': await import('node:crypto'),
   'node:events': await import('node:events'),
+  'node:util': await import('node:util'),
   'node:os': await import('node:os'),
   rxjs: await import('rxjs'),
   zod: await import('zod'),
