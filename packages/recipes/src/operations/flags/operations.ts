@@ -136,6 +136,8 @@ const tables = {
  * ops.flags.watch().subscribe((now) => console.log(now.flags.length)).unsubscribe();
  * ops.flags.watchHistory('shop').subscribe((now) => console.log(now.changes.length)).unsubscribe();
  *
+ * console.log(await ops.flags.declaredDefaults('shop', 'new-checkout')); // undefined
+ * console.log((await ops.flags.exportShort('shop')).yaml);
  * const { file } = await ops.flags.export('shop');
  * console.log((await ops.flags.import('staging', file, { preview: true })).differences.length); // 2
  * await ops.flags.remove('shop', 'new-checkout');
