@@ -34,7 +34,7 @@ describe('a server that is killed under load', () => {
     let restartMs = 0;
     let round = 0;
     // Goes on until the kills have met each kind of unfinished work on the index of keys.
-    for (; round < rounds || (round < 4 * rounds && crossings.missing(indexStages).length > 0); round++) {
+    for (; round < rounds || (round < 10 * rounds && crossings.missing(indexStages).length > 0); round++) {
       const client = await connect({ endpoints: server.address });
       if (round === 0) await Promise.all(Array.from({ length: ballastKeys }, (_, at) => client.put(`ballast/${at}`, 'x')));
       const before = ledgers.map(({ acknowledged }) => acknowledged);
