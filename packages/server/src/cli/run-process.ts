@@ -8,8 +8,11 @@ import { exitCodeOf } from './exit-code.ts';
 
 type Running = Pick<ConclaveServer, 'failed' | 'close'>;
 
-/** Share by which the heap may grow between two full collections. By default, V8 lets it grow to four times its live size. */
-const heapGrowingPercent = 30;
+/**
+ * Share by which the heap may grow between two full collections. By default, V8 lets it grow to four times its live size. With 30, a small
+ * store needs hardly less memory, and loses a sixth of its puts.
+ */
+const heapGrowingPercent = 60;
 /** Majors of Node on which that flag is tested. Node does not promise it, and prints an error for an unknown flag. */
 const majorsWithHeapFlag = ['20', '22', '24', '26'];
 
