@@ -1,5 +1,4 @@
 import { isatty } from 'node:tty';
-import { setFlagsFromString } from 'node:v8';
 import { isError, type Runtime } from '@conclave/wire';
 import { type ConclaveServer, MemberRemovedError } from '../member/server.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
@@ -8,29 +7,8 @@ import { exitCodeOf } from './exit-code.ts';
 
 type Running = Pick<ConclaveServer, 'failed' | 'close'>;
 
-/**
- * Share by which the heap may grow between two full collections. By default, V8 lets it grow to four times its live size. With 30, a small
- * store needs hardly less memory, and loses a sixth of its puts.
- */
-const heapGrowingPercent = 60;
-/** Majors of Node on which that flag is tested. Node does not promise it, and prints an error for an unknown flag. */
-const majorsWithHeapFlag = ['20', '22', '24', '26'];
-
-/** Returns the flag of V8 that trades a little CPU for less garbage, unless the user has set it. It is no limit, and cannot end the process. */
-export function heapFlagFor({
-  versions,
-  execArgv,
-}: Pick<NodeJS.Process, 'execArgv'> & { readonly versions: NodeJS.Dict<string> }): string | undefined {
-  // Bun and Deno report a version of Node too.
-  const isTested = majorsWithHeapFlag.includes(`${versions['node']?.split('.')[0]}`) && (versions['bun'] ?? versions['deno']) === undefined;
-  const isSet = execArgv.some((argument) => /^--?heap[-_]growing[-_]percent\b/.test(argument));
-  return isTested && !isSet ? `--heap-growing-percent=${heapGrowingPercent}` : undefined;
-}
-
 /** Gives this process to a server: starts it, shuts it down at a signal, and exits when it fails. */
 export async function runProcess(runtime: Runtime, start: () => Promise<Running>): Promise<void> {
-  const heapFlag = heapFlagFor(process);
-  if (heapFlag !== undefined) setFlagsFromString(heapFlag);
   process.on('uncaughtException', (error) => die(runtime, error, 'uncaught exception'));
   process.on('unhandledRejection', (error) => die(runtime, error, 'unhandled rejection'));
   let server: Running | undefined;
