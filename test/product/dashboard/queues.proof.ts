@@ -50,8 +50,10 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
   await page.getByRole('table', { name: 'Running items' }).getByText(`pid\u00a0${process.pid}`).waitFor();
   await show(page, 'overview');
   await follow('The queue mails has 1 dead letter');
-  await see(`Error: ${markup}`);
-  await page.locator('td summary').press('Enter');
+  // The overview has the error and summaries too, and may still be on the page.
+  const dead = page.getByRole('table', { name: 'Dead items' });
+  await dead.getByText(`Error: ${markup}`).first().waitFor();
+  await dead.locator('summary').press('Enter');
   expect(await page.locator('main img').count()).toBe(0);
   expect(await violationsOf(page)).toEqual([]);
   await act('Retry bad');
