@@ -379,7 +379,7 @@ function defer(deferred: DeferredRows, change: KeyChange, previous: Head | undef
   // The newer row first, so that the rows of a deleted range ascend.
   if (version === 0) pasts.set(pastKey(key, main), pastValue(sub, true));
   if (previous !== undefined && previous.kv === undefined && previous.main < main) {
-    pasts.set(pastKey(key, previous.main), pastValue(previous.sub, false));
+    pasts.set(pastKey(key, previous.main), pastValue(previous.sub, false), version === 0);
   }
   if (version === 0) {
     if (previous === undefined || previous.isNew) heads.delete(key);

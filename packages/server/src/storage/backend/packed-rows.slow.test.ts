@@ -43,7 +43,9 @@ test('behaves like a sorted map, and a copy keeps the rows that it had', () => {
           const key = keyAt((from + at * stride) % 1_500);
           const value = kind === 'set' ? new Uint8Array(at % 5).fill(at) : undefined;
           if (kind === 'delete') rows.delete(bytes(key));
-          else if (rows.set(bytes(key), value)?.join() !== model.get(key)?.join()) expect.fail(`wrong replaced value of ${key}`);
+          // The hint is often wrong, which must do no harm.
+          else if (rows.set(bytes(key), value, at % 3 === count % 4)?.join() !== model.get(key)?.join())
+            expect.fail(`wrong replaced value of ${key}`);
           if (kind === 'delete') model.delete(key);
           else model.set(key, value);
         }

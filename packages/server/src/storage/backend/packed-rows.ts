@@ -60,16 +60,20 @@ export class PackedRows {
     return position < 0 ? undefined : (valueAt(leaf.data, leaf.slots[2 * position]!, key.length) ?? null);
   }
 
-  /** Copies a row; without a value, it is marked as deleted. Returns the value that it replaces. */
-  set(key: Uint8Array, value: Uint8Array | undefined): Uint8Array | undefined {
+  /**
+   * Copies a row; without a value, it is marked as deleted. Returns the value that it replaces.
+   *
+   * @param mayFollow - true if the row probably comes right after the one that was set last, which then saves the search
+   */
+  set(key: Uint8Array, value: Uint8Array | undefined, mayFollow = false): Uint8Array | undefined {
     if (value !== undefined && value.length >= deleted) throw new Error(`a value of ${value.length} bytes is too long for packed rows`);
     if (this.#size === 0) this.#leaves.push(newLeaf(noBytes));
     this.#writes++;
-    const isNext = this.#isAscending && this.#isNext(key);
+    const isNext = (mayFollow || this.#isAscending) && this.#isNext(key);
     const at = isNext ? this.#nextAt : this.#leafOf(key);
     const leaf = this.#leaves[at]!;
     const found = isNext ? ~this.#nextPosition : search(leaf, key);
-    this.#isAscending = at === this.#nextAt && ~found === this.#nextPosition;
+    if (!mayFollow) this.#isAscending = at === this.#nextAt && ~found === this.#nextPosition;
     this.#nextAt = at;
     this.#nextPosition = ~found + 1;
     const start = append(leaf, key, value);
