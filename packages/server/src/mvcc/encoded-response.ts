@@ -1,5 +1,5 @@
 import { ResponseHeader } from '@conclave/protocol';
-import { allocate } from '../storage/backend/slab.ts';
+import { allocate, allocateUnsafe } from '../storage/backend/slab.ts';
 import type { KvSink, RangeResult } from './range-read.ts';
 import { encodeKvs, encodeTail } from './range-response.ts';
 import type { Slicer } from './slicer.ts';
@@ -101,14 +101,16 @@ export class EncodedResponse implements KvSink {
     const parts = this.#parts;
     if (parts === undefined) throw new Error('the response was dropped');
     const header = ResponseHeader.encode(this.header ?? {});
-    const bytes = allocate(1 + varintSize(header.length) + header.length + this.#size);
+    // Sums the parts again, so that every byte is certain to be written.
+    const size = parts.reduce((sum, part) => sum + part.length, 0);
+    const bytes = allocateUnsafe(1 + varintSize(header.length) + header.length + size);
     bytes.set(header, putFieldStart(bytes, 0, headerTag, header.length));
-    let at = bytes.length - this.#size;
+    let at = bytes.length - size;
     const copy = (part: Uint8Array): void => {
       bytes.set(part, at);
       at += part.length;
     };
-    if (this.#size > unslicedBytesMax) return copySliced(parts, copy, slicer).then(() => bytes);
+    if (size > unslicedBytesMax) return copySliced(parts, copy, slicer).then(() => bytes);
     parts.forEach(copy);
     return bytes;
   }

@@ -1,5 +1,5 @@
 import { ResponseHeader } from '@conclave/protocol';
-import { allocate } from '../storage/backend/slab.ts';
+import { allocateUnsafe } from '../storage/backend/slab.ts';
 import type { RangeResult } from './range-read.ts';
 import { putVarint, varintSize } from './varint.ts';
 
@@ -15,7 +15,7 @@ const countTag = 0x20;
 export function encodeRangeResponse(header: ResponseHeader, result: RangeResult): Uint8Array {
   const head = encodeHeader(header);
   const tail = encodeTail(result);
-  const bytes = allocate(fieldSize(head) + sizeOf(result.kvs) + tail.length);
+  const bytes = allocateUnsafe(fieldSize(head) + sizeOf(result.kvs) + tail.length);
   let at = putField(bytes, 0, headerTag, head);
   for (const kv of result.kvs) at = putField(bytes, at, kvTag, kv);
   bytes.set(tail, at);
@@ -24,7 +24,7 @@ export function encodeRangeResponse(header: ResponseHeader, result: RangeResult)
 
 /** Encodes KeyValues as fields. With the default tag, the result is a valid RangeResponse with nothing else in it. */
 export function encodeKvs(kvs: readonly Uint8Array[], tag: number = kvTag): Uint8Array {
-  const bytes = allocate(sizeOf(kvs));
+  const bytes = allocateUnsafe(sizeOf(kvs));
   let at = 0;
   for (const kv of kvs) at = putField(bytes, at, tag, kv);
   return bytes;

@@ -26,3 +26,13 @@ export function allocate(size: number): Uint8Array {
   used += size;
   return bytes;
 }
+
+/**
+ * Like {@link allocate}, but the bytes may hold old data, so the caller must write all of them. jemalloc clears a large block by
+ * returning its pages to the kernel, and the page faults that follow cost a large range read a quarter of its speed.
+ */
+export function allocateUnsafe(size: number): Uint8Array {
+  if (size <= slabBytes) return allocate(size);
+  const { buffer, byteOffset } = Buffer.allocUnsafeSlow(size);
+  return new Uint8Array(buffer, byteOffset, size);
+}
