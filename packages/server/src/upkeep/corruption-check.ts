@@ -122,7 +122,7 @@ export class CorruptionCheck {
       misses.set(id, count);
       if (count <= quietMissesMax) continue;
       const member = id.toString(16);
-      const message = `the data of member ${member} was left out of the last ${count} comparisons, because its hash did not arrive in time: check its CPU and its disk`;
+      const message = `the data of member ${member} was left out of the last ${count} comparisons, because its hash did not arrive in time: check its CPU, its disk and its network`;
       this.#options.runtime.log.warn({ code: 'CONCLAVE_UPKEEP_FAILING', member }, message);
     }
     this.#misses = misses;
