@@ -33,6 +33,7 @@ let scripted: ScriptedClient;
 let store: {
   version: string;
   revision: number;
+  clusterId: bigint;
   /** Keys returned by a read of the range that starts with this key. */
   listed: Record<string, readonly Wire[]>;
   /** Whether the server starts watches, and how it reacts to progress requests. */
@@ -55,7 +56,7 @@ const events = (stream: ScriptedStream, watch: number, ...changes: readonly (Wir
   });
 
 function onCall(call: ScriptedCall): void {
-  const header = { revision: store.revision };
+  const header = { revision: store.revision, clusterId: store.clusterId };
   if (call.path === Maintenance.methods.status.path) call.reply(StatusResponse.encode({ version: store.version }));
   else if (call.path === KV.methods.range.path) {
     const { key, keysOnly } = RangeRequest.decode(call.request);
@@ -85,6 +86,7 @@ beforeEach(async () => {
   store = {
     version: '3.5.30',
     revision: 10,
+    clusterId: 1n,
     listed: {},
     stands: true,
     onProgress: (stream) => progress(stream),
@@ -142,6 +144,22 @@ describe('creating a view', () => {
     ]);
     expect(view.revision).toBe(13n);
     expect([...view.values()].map(({ key }) => key)).toEqual(['k1', 'k2']);
+  });
+
+  test('lists again if the store was replaced during the list', async () => {
+    await scripted.runtime.run(scripted.client.get('other'));
+    let held: ScriptedCall | undefined;
+    scripted.script.onCall = (call) => {
+      held = call;
+      scripted.script.onCall = onCall;
+    };
+    const opening = scripted.client.view('k');
+    await settle();
+    store.clusterId = 2n;
+    store.listed = { k: [put('k', 5, 1, 'new')] };
+    await scripted.runtime.run(scripted.client.get('other'));
+    held?.reply(RangeResponse.encode({ header: { revision: 10 }, kvs: [put('k', 5, 1, 'old')], count: 1 }));
+    expect((await scripted.runtime.run(opening)).get('k')?.value).toBe('new');
   });
 
   test('starts its watch one revision early, so that the server can report progress', async () => {
@@ -308,6 +326,33 @@ describe('progress notifications for views', () => {
     progress(stream(), 12);
     await settle();
     expect(view.revision).toBe(10n);
+  });
+
+  test('are used from the next tick on if the member reports its version then', async () => {
+    scripted.script.onCall = (call) => (call.path === Maintenance.methods.status.path ? call.end(14) : onCall(call));
+    store.look = () => ({ written: 0, count: 0 });
+    const view = await open('k', { staleAfterMs: 3_000 });
+    scripted.script.onCall = onCall;
+    await scripted.runtime.advance(1_200);
+    store.revision = 12;
+    progress(stream(), 12);
+    await settle();
+    expect(view.revision).toBe(12n);
+  });
+
+  test('are requested again at once for a caller that came while a request was pending', async () => {
+    const view = await open('k');
+    await settle();
+    let requests = 0;
+    store.onProgress = () => void requests++;
+    const reaching = [11n, 12n].map((atLeast) => view.reach({ atLeast }));
+    await settle();
+    expect(requests).toBe(1);
+    progress(stream(), 11);
+    await settle();
+    expect(requests).toBe(2);
+    progress(stream(), 12);
+    expect(await scripted.runtime.run(Promise.all(reaching))).toEqual([11n, 12n]);
   });
 });
 
