@@ -85,7 +85,7 @@ export const clientMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/sdk/src/view/view-follower.ts',
-        find: 'if (revision <= this.#revision) this.#provenAt',
+        find: 'if (revision <= state.revision) this.#provenAt',
         replace: 'if (revision > 0) this.#provenAt',
       },
     ],

@@ -82,7 +82,7 @@ export const sdkMutants: readonly Mutant[] = [
     name: 'sdk-view-shows-half-a-transaction',
     origin: 'planted: a view of several ranges advances with the fastest of them',
     edits: [
-      { file: 'packages/sdk/src/view/view-follower.ts', find: 'Math.min(...this.#parts.map(', replace: 'Math.max(...this.#parts.map(' },
+      { file: 'packages/sdk/src/view/view-follower.ts', find: 'Math.min(...state.parts.map(', replace: 'Math.max(...state.parts.map(' },
     ],
     finders: [{ file: 'packages/sdk/src/view/view.test.ts', test: 'only when the others have reached the same revision' }],
   },
@@ -95,7 +95,7 @@ export const sdkMutants: readonly Mutant[] = [
   {
     name: 'sdk-view-overlooks-a-deletion',
     origin: 'planted: a view counts as up to date if no key was modified, although one was deleted',
-    edits: [{ file: 'packages/sdk/src/view/progress-proof.ts', find: ' || found.count !== count', replace: '' }],
+    edits: [{ file: 'packages/sdk/src/view/look-for-changes.ts', find: ' || found.count !== count', replace: '' }],
     finders: [{ file: 'packages/sdk/src/view/view.test.ts', test: 'wait for the deletion if a key is missing' }],
   },
   {

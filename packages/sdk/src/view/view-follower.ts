@@ -1,6 +1,5 @@
 import type { Event } from '@conclave/protocol';
-import type { Timer } from '@conclave/wire';
-import type { Closable } from '../call/procedure.ts';
+import type { Call, Timer } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
 import { type ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import type { WireRange } from '../kv/key-range.ts';
@@ -10,7 +9,8 @@ import { Slices } from '../timing/slices.ts';
 import { askWhetherOrdered } from '../watch/progress-order.ts';
 import { type Proof, QuorumProbe } from '../watch/quorum-probe.ts';
 import { WatchStream, type WatchStreamOwner } from '../watch/watch-stream.ts';
-import { lookForChanges } from './progress-proof.ts';
+import { lookForChanges } from './look-for-changes.ts';
+import { type ViewPace, viewPace } from './view-pace.ts';
 import { revisionOf, ViewPart } from './view-part.ts';
 import type { StaleReason } from './view-state.ts';
 
@@ -36,22 +36,44 @@ const answerMs = 80;
 /** Fraction of `staleAfterMs` after which a view that is behind the store checks its progress. That is every other tick. */
 const checkPart = 0.6;
 const proofsMax = 16;
-/** Fraction of `staleAfterMs` that a probe may take. Above it, the view sends the next probe without waiting for the answer. */
-const farPart = 0.25;
-/** Longest probe time that network latency can explain. A slower store is overloaded, and gets no additional requests. */
-const farMsMax = 1_500;
-/** Fraction of a proof's remaining validity after which a view with high latency probes again. The rest allows for jitter. */
-const sparePart = 0.8;
+
+/** In `listing`, `isOutdated` is set if the store has changed since the list began. */
+type State = { readonly name: 'listing'; isOutdated: boolean } | Following | { readonly name: 'closed' };
+
+/** The watches that continue one list. The state outlasts a broken connection, but not a gap in the history. */
+interface Following {
+  readonly name: 'following';
+  readonly stream: WatchStream;
+  readonly parts: readonly ViewPart[];
+  readonly startedAt: number;
+  /** All changes up to this revision are delivered, and no later one. */
+  revision: number;
+  /**
+   * Reliability of the member's progress notifications. No check starts while it is `unknown`: before all watches are active, after a
+   * break, and once the state has ended. `unanswered` counts as `unreliable` until the next tick.
+   */
+  order: 'unknown' | 'reliable' | 'unreliable' | 'unanswered';
+  /** At most one check is pending. One that is `asking` for a notification gives up after a time, and a late one is still used. */
+  check: { readonly name: 'idle' } | { readonly name: 'asking' | 'pausing'; cancel(): void };
+  /** Set if a caller has wanted a check since the last one began. */
+  isAskedAgain: boolean;
+  /** Proofs whose revisions are above `revision`. */
+  proofs: readonly Proof[];
+  /** Start of a probe that failed for its token. The revision of the member's next progress notification completes that proof. */
+  rejectedAt: number | undefined;
+}
+
+const idle = { name: 'idle' } as const;
 
 /**
  * Reads several ranges and follows their changes, always at one common revision. Changes of one range are held until all other
- * ranges are known to have reached the same revision. Progress checks determine how far the ranges have come, one at a time: a
- * progress notification from the server, or a read of the ranges if the server's notifications are unreliable.
+ * ranges are known to have reached the same revision.
  *
- * The stream is not shared with other watches, so a progress notification concerns only these ranges. It is requested only while
- * all their watches are active.
+ * A *check* finds out how far the ranges have come: by a progress notification, or by a read of the ranges if the member's notifications
+ * are unreliable. A *proof* is a quorum read, which tells how far they must come for the view to be synced.
  *
- * Instants are on `runtime.boot()`, which goes on while the machine sleeps.
+ * Any call of the sink may end the state, because subscribers run in it. Instants are on `runtime.boot()`, which goes on while the
+ * machine sleeps.
  */
 export class ViewFollower {
   readonly #engine: Engine;
@@ -61,45 +83,24 @@ export class ViewFollower {
   readonly #backoff: Backoff;
   /** Aborted when the follower is closed. */
   readonly #life = new AbortController();
-
   readonly #stopListening: () => void;
   readonly #probe: QuorumProbe;
   readonly #ignoreProofs: () => void;
 
-  /** Set when the store has changed since the current list began. */
-  #isOutdated = false;
-  /** Undefined while the keys are being listed. */
-  #stream: WatchStream | undefined;
-  #parts: readonly ViewPart[] = [];
-  #revision = 0;
+  /** Changed only by {@link #enter}. */
+  #state: State = { name: 'listing', isOutdated: false };
+  /** Undefined while the view is synced. Only {@link #useProofs} clears it. */
   #stale: StaleReason | undefined = 'listing';
-
-  /**
-   * Whether progress notifications on the current stream are reliable; undefined if that is not known yet or there is no stream.
-   */
-  #isOrdered: boolean | undefined;
-  #isOrderGuessed = false;
-  /** Set while a progress check is pending. A late response is still used. */
-  #isAsking = false;
-  /** Set when another check was requested while one was pending. */
-  #isAskedAgain = false;
-  #look: Closable | undefined;
-  #retryTimer: Timer | undefined;
-  #tickTimer: Timer | undefined;
-  #staleTimer: Timer | undefined;
   /** The view has every write that was acknowledged before this instant. */
   #provenAt = 0;
   /** Instant at which the stream last broke. Only a later proof ends the state `disconnected`. */
   #brokenAt = 0;
-  /** Proofs whose revisions the view has not reached yet. */
-  #proofs: readonly Proof[] = [];
-  /** Start time of a probe that failed for its token. The revision of the member's next progress notification completes that proof. */
-  #rejectedAt: number | undefined;
   /** Time that the last probe took, or the list before the first one. */
   #probeMs = 0;
-  #followedAt = 0;
   /** Round trip on the stream, measured when its watches start. After a break it is too high, which only costs requests. */
   #tripMs = Number.POSITIVE_INFINITY;
+  #tickTimer: Timer | undefined;
+  #staleTimer: Timer | undefined;
 
   constructor(engine: Engine, ranges: readonly WireRange[], staleAfterMs: number, sink: FollowerSink) {
     this.#engine = engine;
@@ -110,9 +111,11 @@ export class ViewFollower {
     this.#stopListening = engine.restoreDetector.subscribe(() => this.#onStoreChange());
     this.#probe = QuorumProbe.of(engine);
     this.#ignoreProofs = this.#probe.subscribe({
-      onProof: (proof) => this.#onProof(proof),
+      onProof: (proof) => {
+        if (this.#state.name === 'following') this.#onProof(this.#state, proof);
+      },
       onRejected: (endpoint, askedAt) => {
-        if (endpoint === this.#stream?.endpoint) this.#onRejected(askedAt);
+        if (this.#state.name === 'following' && this.#state.stream.endpoint === endpoint) this.#onRejected(this.#state, askedAt);
       },
     });
   }
@@ -122,297 +125,279 @@ export class ViewFollower {
     this.#setTick();
   }
 
-  /** Starts a progress check without waiting for the backoff of earlier ones. */
+  /** Starts a check without waiting for the backoff of earlier ones. */
   ask(): void {
+    const state = this.#state;
     this.#backoff.reset();
-    if (this.#isAsking) this.#isAskedAgain = true;
-    else this.#prove();
+    if (state.name !== 'following') return;
+    if (state.check.name === 'asking') state.isAskedAgain = true;
+    else this.#check(state);
   }
 
   /** Makes the view stale if its proof has expired. After a pause of the process, readers may come before the timers. */
   checkAge(): void {
     if (this.#stale !== undefined || this.#isClosed || this.#ageMs <= this.#staleAfterMs) return;
     this.#setStale('silent');
-    this.#stream?.endpoint?.liveness.noticePause();
-    if (this.#stream !== undefined) this.#probe.hurry(this.#stream);
+    if (this.#state.name === 'following') this.#state.stream.endpoint?.liveness.noticePause();
+    if (this.#state.name === 'following') this.#probe.hurry(this.#state.stream);
   }
 
   close(): void {
     if (this.#isClosed) return;
+    this.#enter({ name: 'closed' });
     this.#life.abort();
     this.#stopListening();
     this.#ignoreProofs();
     this.#tickTimer?.cancel();
     this.#staleTimer?.cancel();
-    this.#endStream();
   }
 
   get #isClosed(): boolean {
-    return this.#life.signal.aborted;
+    return this.#state.name === 'closed';
   }
+
+  #enter(next: State): void {
+    const left = this.#state;
+    this.#state = next;
+    if (left.name !== 'following') return;
+    stopChecks(left);
+    left.stream.close();
+  }
+
+  #fail(error: ConclaveError): void {
+    this.close();
+    this.#sink.onFailure(error);
+  }
+
+  // ---- lists --------------------------------------------------------------------------------------------------------------------
 
   #onStoreChange(): void {
     if (this.#isClosed) return;
-    this.#isOutdated = true;
+    if (this.#state.name === 'listing') this.#state.isOutdated = true;
     this.#sink.onOutdated();
-    if (this.#stream === undefined) return;
-    this.#endStream();
-    this.#listAgain();
+    if (this.#state.name === 'following') this.#listAgain();
   }
 
   #listAgain(): void {
+    this.#enter({ name: 'listing', isOutdated: false });
     this.#engine.meter?.metrics.viewResynced();
     this.#setStale('compacted');
     if (!this.#isClosed) this.#list();
   }
 
   #list(): void {
-    this.#isOutdated = false;
+    const listing = { name: 'listing' as const, isOutdated: false };
     const askedAt = this.#engine.runtime.boot();
-    pinnedList(this.#engine, this.#ranges, this.#life.signal).then(
-      (list) => this.#take(list, askedAt),
-      (error: unknown) => {
-        if (this.#isClosed) return;
-        if (this.#isOutdated) this.#list();
-        else this.#fail(error as ConclaveError);
-      },
-    );
-  }
-
-  async #take(list: PinnedList, askedAt: number): Promise<void> {
-    if (this.#isClosed) return;
-    if (this.#isOutdated) return this.#list();
-    this.#revision = list.revision;
-    this.#provenAt = askedAt;
-    this.#proofs = [];
-    await this.#sink.onList(list, askedAt, new Slices(this.#engine.runtime, this.#life.signal));
-    if (this.#isClosed) return;
-    if (!this.#isOutdated) return this.#follow(list);
-    this.#sink.onOutdated();
-    this.#list();
-  }
-
-  #follow({ revision, kvs }: PinnedList): void {
-    const owner: WatchStreamOwner = {
-      onEstablished: (watcher) => {
-        if (this.#stream === stream) this.#onEstablished(watcher.id);
-      },
-      onBroken: () => {
-        if (this.#stream === stream) this.#onBroken();
-      },
-      onProgress: (progress) => {
-        if (this.#stream === stream) this.#onProgress(progress);
-      },
+    const take = async (list: PinnedList): Promise<void> => {
+      if (this.#isClosed) return;
+      if (listing.isOutdated) return this.#list();
+      this.#provenAt = askedAt;
+      await this.#sink.onList(list, askedAt, new Slices(this.#engine.runtime, this.#life.signal));
+      if (this.#isClosed) return;
+      if (!listing.isOutdated) return this.#follow(list);
+      this.#sink.onOutdated();
+      this.#list();
     };
-    const stream = new WatchStream(this.#engine, () => {}, { owner, followsStore: false });
-    this.#stream = stream;
-    this.#followedAt = this.#engine.runtime.boot();
-    const onNews = (): void => {
-      if (this.#stream === stream) this.#onNews();
-    };
-    const onFailure = (error: ConclaveError): void => {
-      if (this.#stream === stream) this.#onWatchFailure(error);
-    };
-    this.#parts = this.#ranges.map((range, at) => new ViewPart(at + 1, range, revision, kvs[at]?.length ?? 0, onNews, onFailure));
-    for (const { watcher } of this.#parts) stream.add(watcher);
-    this.#probeMs = this.#ageMs;
-    if (this.#isFar) this.#onTick();
-  }
-
-  #onEstablished(id: number): void {
-    for (const part of this.#parts) if (part.watcher.id === id) part.isEstablished = true;
-    const stream = this.#stream;
-    if (stream === undefined || !this.#areEstablished) return;
-    this.#tripMs = this.#engine.runtime.boot() - this.#followedAt;
-    this.#useProofs();
-    if (this.#stale !== undefined) this.#probe.ask(stream);
-    if (this.#stream === stream) this.#askForOrder(stream);
-  }
-
-  #askForOrder(stream: WatchStream): void {
-    this.#isOrderGuessed = false;
-    askWhetherOrdered(stream, (isOrdered) => {
-      if (this.#stream !== stream) return;
-      // Without an answer, progress notifications count as unreliable until the next tick. The view reads its ranges instead.
-      this.#isOrderGuessed = isOrdered === undefined;
-      this.#isOrdered = isOrdered ?? false;
-      this.#prove();
+    this.#enter(listing);
+    pinnedList(this.#engine, this.#ranges, this.#life.signal).then(take, (error: unknown) => {
+      if (this.#isClosed) return;
+      if (listing.isOutdated) this.#list();
+      else this.#fail(error as ConclaveError);
     });
   }
 
-  #onBroken(): void {
-    for (const part of this.#parts) part.isEstablished = false;
-    this.#forgetProof();
-    this.#isOrdered = undefined;
-    this.#rejectedAt = undefined;
+  // ---- the stream ---------------------------------------------------------------------------------------------------------------
+
+  #follow({ revision, kvs }: PinnedList): void {
+    const whileCurrent =
+      <Args extends unknown[]>(handle: (...args: Args) => void) =>
+      (...args: Args): void => {
+        if (this.#state === state) handle(...args);
+      };
+    const owner: WatchStreamOwner = {
+      onEstablished: whileCurrent((watcher) => this.#onEstablished(state, watcher.id)),
+      onBroken: whileCurrent(() => this.#onBroken(state)),
+      onProgress: whileCurrent((progress) => this.#onProgress(state, progress)),
+    };
+    const onNews = whileCurrent(() => this.#onNews(state));
+    const onFailure = whileCurrent((error: ConclaveError) => this.#onWatchFailure(state, error));
+    const state: Following = {
+      name: 'following',
+      // The stream is not shared with other watches, so a progress notification concerns only these ranges.
+      stream: new WatchStream(this.#engine, () => {}, { owner, followsStore: false }),
+      parts: this.#ranges.map((range, at) => new ViewPart(at + 1, range, revision, kvs[at]?.length ?? 0, onNews, onFailure)),
+      startedAt: this.#engine.runtime.boot(),
+      revision,
+      order: 'unknown',
+      check: idle,
+      isAskedAgain: false,
+      proofs: [],
+      rejectedAt: undefined,
+    };
+    this.#enter(state);
+    for (const { watcher } of state.parts) state.stream.add(watcher);
+    this.#probeMs = this.#ageMs;
+    if (this.#pace.isFar) this.#onTick();
+  }
+
+  #onEstablished(state: Following, id: number): void {
+    for (const part of state.parts) if (part.watcher.id === id) part.isEstablished = true;
+    if (!isEstablished(state)) return;
+    this.#tripMs = this.#engine.runtime.boot() - state.startedAt;
+    this.#useProofs(state);
+    if (this.#stale !== undefined) this.#probe.ask(state.stream);
+    if (this.#state === state) this.#askForOrder(state);
+  }
+
+  #askForOrder(state: Following): void {
+    if (state.order === 'unanswered') state.order = 'unreliable';
+    askWhetherOrdered(state.stream, (isOrdered) => {
+      if (this.#state !== state) return;
+      if (isOrdered === undefined) state.order = 'unanswered';
+      else state.order = isOrdered ? 'reliable' : 'unreliable';
+      this.#check(state);
+    });
+  }
+
+  #onBroken(state: Following): void {
+    for (const part of state.parts) part.isEstablished = false;
+    stopChecks(state);
     this.#brokenAt = this.#engine.runtime.boot();
     this.#setStale('disconnected');
   }
 
-  #onNews(): void {
-    this.#release();
-    if (this.#parts.some(({ isAhead }) => isAhead)) this.ask();
+  #onNews(state: Following): void {
+    this.#release(state);
+    if (state.parts.some(({ isAhead }) => isAhead)) this.ask();
   }
 
-  #onWatchFailure(error: ConclaveError): void {
-    this.#endStream();
+  #onWatchFailure({ revision }: Following, error: ConclaveError): void {
     if (!isConclaveError(error, 'compacted')) {
       this.#fail(error);
       return;
     }
-    this.#engine.runtime.log.warn({ revision: this.#revision }, 'a view missed compacted history and reads all keys again');
+    this.#engine.runtime.log.warn({ revision }, 'a view missed compacted history and reads all keys again');
     this.#listAgain();
   }
 
-  /** Starts a progress check, unless one is pending or none is possible. */
-  #prove(): void {
-    if (this.#isOrdered === undefined || this.#isAsking) return;
-    this.#isAsking = true;
-    this.#isAskedAgain = false;
-    this.#retryTimer?.cancel();
-    if (this.#isOrdered) {
-      this.#stream?.requestProgress();
+  /** Delivers the changes that all ranges have reached. */
+  #release(state: Following): void {
+    const revision = Math.min(...state.parts.map(({ through }) => through));
+    if (revision > state.revision) {
+      state.revision = revision;
+      const events = state.parts.flatMap((part) => part.take(revision));
+      // Events of a single range are already in order.
+      if (state.parts.length > 1) events.sort((one, other) => revisionOf(one) - revisionOf(other));
+      this.#sink.onEvents(events, revision);
+    }
+    this.#useProofs(state);
+  }
+
+  // ---- checks -------------------------------------------------------------------------------------------------------------------
+
+  /** Starts a check, unless one is pending or none is possible. */
+  #check(state: Following): void {
+    if (state.order === 'unknown' || state.check.name === 'asking') return;
+    state.isAskedAgain = false;
+    if (state.order === 'reliable') {
+      state.stream.requestProgress();
       // The server may not answer.
-      const waitMs = Math.max(answerMs, this.#engine.balancer.adaptiveTimeout.spreadMs) + this.#backoff.next();
-      this.#retryTimer = this.#engine.runtime.timer(waitMs, () => this.#askAgain(), { background: true });
+      this.#checkAfter(state, 'asking', Math.max(answerMs, this.#engine.balancer.adaptiveTimeout.spreadMs) + this.#backoff.next());
       return;
     }
     const askedAt = this.#engine.runtime.boot();
-    const look = lookForChanges(
-      this.#engine,
-      this.#parts,
-      (revision) => {
-        this.#keep({ revision, askedAt });
-        this.#onAnswer(revision);
-      },
-      () => this.#onAnswer(undefined),
-    );
-    this.#look = { close: () => look.cancel() };
+    const onRead = (revision: number): void => {
+      // The read of the ranges is linearizable, so it is a proof too.
+      this.#keep(state, { revision, askedAt });
+      this.#onAnswer(state, revision);
+    };
+    let look: Call | undefined;
+    setCheck(state, { name: 'asking', cancel: () => look?.cancel() });
+    look = lookForChanges(this.#engine, state.parts, onRead, () => this.#onAnswer(state, undefined));
   }
 
-  #onProgress(revision: number): void {
-    // Ignores notifications from an unreliable server, and those that arrive before all watches are active, because the
-    // reliability is not known until then.
-    if (this.#isOrdered !== true) return;
-    for (const part of this.#parts) part.pass(revision);
-    if (this.#rejectedAt !== undefined) this.#keep({ revision, askedAt: this.#rejectedAt });
-    this.#onAnswer(revision);
+  /** Starts the next check after a time, if it is wanted then. */
+  #checkAfter(state: Following, name: 'asking' | 'pausing', waitMs: number): void {
+    const onTime = (): void => {
+      setCheck(state, idle);
+      if (this.#isCheckWanted(state)) this.#check(state);
+    };
+    const timer = this.#engine.runtime.timer(waitMs, onTime, { background: true });
+    setCheck(state, { name, cancel: () => timer.cancel() });
   }
 
-  /**
-   * Handles the result of a progress check: the revision of the store when it was requested, or undefined if there was no answer.
-   */
-  #onAnswer(revision: number | undefined): void {
-    this.#forgetProof();
-    this.#rejectedAt = undefined;
-    if (this.#isClosed || this.#stream === undefined) return;
-    this.#release();
-    if (this.#isClosed || this.#stream === undefined) return;
-    if (revision !== undefined && this.#revision >= revision && !this.#isCheckDue) this.#backoff.reset();
-    if (this.#isAskedAgain) this.#prove();
-    else this.#askAgainLater();
+  #onProgress(state: Following, revision: number): void {
+    if (state.order !== 'reliable') return;
+    for (const part of state.parts) part.pass(revision);
+    if (state.rejectedAt !== undefined) this.#keep(state, { revision, askedAt: state.rejectedAt });
+    this.#onAnswer(state, revision);
   }
 
-  #askAgain(): void {
-    this.#retryTimer = undefined;
-    this.#isAsking = false;
-    if (this.#isProofWanted) this.#prove();
+  /** Handles the result of a check: the revision of the store when it was requested, or undefined if there was no answer. */
+  #onAnswer(state: Following, revision: number | undefined): void {
+    setCheck(state, idle);
+    state.rejectedAt = undefined;
+    if (this.#state === state) this.#release(state);
+    if (this.#state !== state) return;
+    if (revision !== undefined && state.revision >= revision && !this.#mustReachProof(state)) this.#backoff.reset();
+    if (state.isAskedAgain) this.#check(state);
+    else if (this.#isCheckWanted(state) && state.check.name !== 'asking') this.#checkAfter(state, 'pausing', this.#backoff.next());
   }
 
-  #askAgainLater(): void {
-    if (!this.#isProofWanted || this.#isAsking || this.#isClosed) return;
-    this.#retryTimer?.cancel();
-    this.#retryTimer = this.#engine.runtime.timer(this.#backoff.next(), () => this.#askAgain(), { background: true });
+  #isCheckWanted(state: Following): boolean {
+    return this.#sink.isAwaited() || this.#mustReachProof(state) || state.parts.some(({ isAhead }) => isAhead);
   }
 
-  get #isProofWanted(): boolean {
-    return this.#sink.isAwaited() || this.#isCheckDue || this.#parts.some(({ isAhead }) => isAhead);
-  }
+  // ---- proofs -------------------------------------------------------------------------------------------------------------------
 
-  /** Whether the view must reach the revision of a proof, to become or stay synced. */
-  get #isCheckDue(): boolean {
-    const hasProof = this.#proofs.length > 0 || this.#rejectedAt !== undefined;
-    return hasProof && (this.#stale !== undefined || this.#isFar || this.#ageMs >= checkPart * this.#staleAfterMs);
+  /** Returns whether the view must reach the revision of a proof now, to become or stay synced. */
+  #mustReachProof({ proofs, rejectedAt }: Following): boolean {
+    const hasProof = proofs.length > 0 || rejectedAt !== undefined;
+    return hasProof && (this.#stale !== undefined || this.#pace.isFar || this.#ageMs >= checkPart * this.#staleAfterMs);
   }
 
   get #ageMs(): number {
     return this.#engine.runtime.boot() - this.#provenAt;
   }
 
-  #onProof(proof: Proof): void {
-    if (this.#stream === undefined) return;
+  get #pace(): ViewPace {
+    return viewPace({ staleAfterMs: this.#staleAfterMs, ageMs: this.#ageMs, probeMs: this.#probeMs, tripMs: this.#tripMs });
+  }
+
+  #onProof(state: Following, proof: Proof): void {
     this.#probeMs = this.#engine.runtime.boot() - proof.askedAt;
-    this.#keep(proof);
-    this.#useProofs();
-    if (this.#isCheckDue) this.#prove();
+    this.#keep(state, proof);
+    this.#useProofs(state);
+    if (this.#mustReachProof(state)) this.#check(state);
   }
 
-  #onRejected(askedAt: number): void {
+  #onRejected(state: Following, askedAt: number): void {
     this.#probeMs = this.#engine.runtime.boot() - askedAt;
-    this.#rejectedAt = askedAt;
-    if (this.#isCheckDue) this.#prove();
+    state.rejectedAt = askedAt;
+    if (this.#mustReachProof(state)) this.#check(state);
   }
 
-  #keep(proof: Proof): void {
+  #keep(state: Following, proof: Proof): void {
     const oldest = Math.max(this.#provenAt, this.#engine.runtime.boot() - this.#staleAfterMs);
-    this.#proofs = [...this.#proofs, proof].filter(({ askedAt }) => askedAt >= oldest).slice(-proofsMax);
+    state.proofs = [...state.proofs, proof].filter(({ askedAt }) => askedAt >= oldest).slice(-proofsMax);
   }
 
-  /** Applies the quorum reads whose revision the view has reached. Only these make it `synced`. */
-  #useProofs(): void {
-    if (this.#stream === undefined) return;
-    if (this.#proofs.length > 0) {
-      for (const { revision, askedAt } of this.#proofs) if (revision <= this.#revision) this.#provenAt = Math.max(this.#provenAt, askedAt);
-      this.#proofs = this.#proofs.filter(({ revision }) => revision > this.#revision);
+  /** Applies the proofs whose revision the view has reached. Only these make it `synced`. */
+  #useProofs(state: Following): void {
+    if (this.#state !== state) return;
+    if (state.proofs.length > 0) {
+      for (const { revision, askedAt } of state.proofs) if (revision <= state.revision) this.#provenAt = Math.max(this.#provenAt, askedAt);
+      state.proofs = state.proofs.filter(({ revision }) => revision > state.revision);
     }
-    if (this.#stale === undefined || !this.#areEstablished) return;
+    if (this.#stale === undefined || !isEstablished(state)) return;
     const isSinceBreak = this.#stale !== 'disconnected' || this.#provenAt > this.#brokenAt;
     if (!isSinceBreak || this.#ageMs >= this.#staleAfterMs) return;
     this.#setStale(undefined);
     this.#watchAge();
   }
 
-  get #areEstablished(): boolean {
-    return this.#parts.every(({ isEstablished }) => isEstablished);
-  }
-
-  /** Delivers the changes that all ranges have reached. */
-  #release(): void {
-    const revision = Math.min(...this.#parts.map(({ through }) => through));
-    if (revision > this.#revision) {
-      this.#revision = revision;
-      const events = this.#parts.flatMap((part) => part.take(revision));
-      // Events of a single range are already in order.
-      if (this.#parts.length > 1) events.sort((one, other) => revisionOf(one) - revisionOf(other));
-      this.#sink.onEvents(events, revision);
-    }
-    this.#useProofs();
-  }
-
-  /** Whether the latency is so high that the view would become stale if each probe waited for the previous one. */
-  get #isFar(): boolean {
-    const limitMs = this.#staleAfterMs;
-    return this.#probeMs > farPart * limitMs && this.#probeMs < Math.min(limitMs, farMsMax) && this.#ageMs < 3 * limitMs;
-  }
-
-  /** Time for which a proof is still valid after its probe and a progress request. */
-  get #spareMs(): number {
-    return this.#staleAfterMs - this.#probeMs - Math.min(this.#tripMs, this.#probeMs);
-  }
-
-  /** Whether the view must request progress before a probe has shown the need. */
-  get #asksAhead(): boolean {
-    return this.#isFar && this.#spareMs < this.#staleAfterMs / 3;
-  }
-
-  get #periodMs(): number {
-    const limitMs = this.#staleAfterMs;
-    if (this.#asksAhead) return Math.max(limitMs / 10, (limitMs - this.#probeMs) / 3);
-    return this.#isFar ? Math.min(limitMs / 3, sparePart * this.#spareMs) : limitMs / 3;
-  }
-
   #setTick(): void {
-    const periodMs = this.#periodMs;
+    const { periodMs } = this.#pace;
     this.#tickTimer?.cancel();
     this.#tickTimer = this.#engine.ticks.next(periodMs, periodMs / 10, () => this.#onTick());
   }
@@ -421,13 +406,13 @@ export class ViewFollower {
     if (this.#isClosed) return;
     this.#setTick();
     this.#watchAge();
-    const stream = this.#stream;
-    if (stream === undefined) return;
-    if (this.#isFar) this.#probe.hurry(stream);
-    else if (this.#staleAfterMs / 3 < this.#probe.periodMs) this.#probe.ask(stream);
-    if (this.#isOrderGuessed && this.#isOrdered === false) this.#askForOrder(stream);
-    else if (this.#asksAhead && this.#isOrdered === true) stream.requestProgress();
-    else if (this.#isProofWanted) this.#prove();
+    const state = this.#state;
+    if (state.name !== 'following') return;
+    if (this.#pace.isFar) this.#probe.hurry(state.stream);
+    else if (this.#staleAfterMs / 3 < this.#probe.periodMs) this.#probe.ask(state.stream);
+    if (state.order === 'unanswered') this.#askForOrder(state);
+    else if (state.order === 'reliable' && this.#pace.asksAhead) state.stream.requestProgress();
+    else if (this.#isCheckWanted(state)) this.#check(state);
   }
 
   /** Makes the view stale when its proof expires, also between two ticks. */
@@ -444,27 +429,21 @@ export class ViewFollower {
     this.#stale = stale;
     this.#sink.onState(stale);
   }
+}
 
-  #forgetProof(): void {
-    this.#isAsking = false;
-    this.#retryTimer?.cancel();
-    this.#retryTimer = undefined;
-    const look = this.#look;
-    this.#look = undefined;
-    look?.close();
-  }
+function isEstablished({ parts }: Following): boolean {
+  return parts.every((part) => part.isEstablished);
+}
 
-  #endStream(): void {
-    const stream = this.#stream;
-    this.#stream = undefined;
-    this.#rejectedAt = undefined;
-    this.#isOrdered = undefined;
-    this.#forgetProof();
-    stream?.close();
-  }
+/** Replaces the check. A read that this cancels may report its failure at once. */
+function setCheck(state: Following, next: Following['check']): void {
+  const left = state.check;
+  state.check = next;
+  if (left.name !== 'idle') left.cancel();
+}
 
-  #fail(error: ConclaveError): void {
-    this.close();
-    this.#sink.onFailure(error);
-  }
+function stopChecks(state: Following): void {
+  setCheck(state, idle);
+  state.order = 'unknown';
+  state.rejectedAt = undefined;
 }
