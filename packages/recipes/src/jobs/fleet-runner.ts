@@ -23,10 +23,7 @@ import { Worker } from './worker.ts';
 
 /** Maximum time between two checks of the clock, because clocks can be changed and machines can be suspended. */
 const checkMs = 60_000;
-/**
- * Time without an event after which the keys are read, because a watch can be behind or cut off without an error. It exceeds a minute,
- * so that a job of every minute causes no reads.
- */
+/** Time without an event after which the keys are read, in case a watch is behind. A job of every minute must cause no reads. */
 const silenceMs = 62_000;
 /** Time for which the start waits for the store. If it has not answered by then, the schedule starts in the background. */
 const startMs = 2_000;
@@ -40,10 +37,29 @@ const newerPatternMs = 60_000;
 
 /** Wait for another process to start a run that is due. */
 interface Wait {
-  /** Result of {@link progressOf} when the wait began. */
+  /** Result of {@link progressOf} when the wait began. The wait ends when that changes. */
   readonly progress: string;
+  /** Set once a read has shown that nobody has started the run. This process may then try the lock. */
   isOver: boolean;
   cancel(): void;
+}
+
+/** A process is `working` while it tries or holds the lock. It keeps its wait meanwhile, so that a failed try does not cost a second one. */
+type Activity =
+  | { readonly name: 'idle'; readonly wait?: undefined }
+  | { readonly name: 'waiting'; readonly wait: Wait }
+  | { readonly name: 'working'; readonly wait: Wait | undefined; readonly done: Promise<void> };
+
+/** One read at a time is in flight, or waits for its retry. Meanwhile, only the result of a read starts a run. */
+interface Reads {
+  readonly name: 'reading';
+  /** False if the next read must check the permissions. */
+  isOpen: boolean;
+  /** Set if the keys may have changed since the read in flight began. Another read follows then. */
+  isRepeated: boolean;
+  /** Number of changes by this process that the copy may lack. While there are any, the copy is not used. */
+  ownChanges: number;
+  done?: Promise<void>;
 }
 
 /**
@@ -61,28 +77,23 @@ export class FleetRunner implements Runner {
   readonly #presence: LeasedPresence;
   readonly #worker: Worker;
   readonly #issues = new Map<string, ScheduleIssue>();
-  /** Keys as they were last taken from the copy. */
+  /** Keys as they were last taken from the copy, with a pause or resume of this process on top. */
   #stored: StoredJob;
+  /** State of the copy. It is `unopened` until a read has checked the permissions, and `current` while the watches alone keep it. */
+  #sync: { readonly name: 'unopened' | 'current' } | Reads = { name: 'unopened' };
+  #activity: Activity = { name: 'idle' };
+  /** Set once the definition was stored. The planner looks for missed times only before that. */
   #hasStarted = false;
-  /** Cleared when a permission is missing, so that the permissions are checked again. */
-  #isOpen = false;
+  /** Set by a read that succeeds. Cleared by one that fails, and by an outage at the lock. */
   #isSynced = false;
-  /** Set when the keys may have changed since the current read began. */
-  #isStale = false;
-  /** Counts the changes that this process has made. A read that began before one of them is out of date. */
-  #ownChanges = 0;
-  /** Value of `#ownChanges` that the copy is known to include. */
-  #copiedChanges = 0;
-  #reading: Promise<void> | undefined;
+  /** Set from the first event of a turn until its end, when all of them are taken together. */
   #hasNewEvents = false;
   /** Monotonic time of the last event or read. */
   #heardAt = 0;
-  #wait: Wait | undefined;
-  #working: Promise<void> | undefined;
+  /** Ends the watches, or the pause after their failure. While it is undefined, the next read starts them. */
   #stopWatching: (() => void) | undefined;
   #cancelCheck: (() => void) | undefined;
   #cancelOverdue: (() => void) | undefined;
-  #cancelSilence: (() => void) | undefined;
   /** Pending write of this process's pattern, with the revision of the stored definition that it would replace. */
   #restoring: { readonly revision: bigint | undefined; cancel(): void } | undefined;
 
@@ -151,7 +162,7 @@ export class FleetRunner implements Runner {
   }
 
   async stopped(): Promise<void> {
-    await this.#working;
+    await (this.#activity.name === 'working' ? this.#activity.done : undefined);
     await Promise.all([this.#affinity.leave(), this.#presence.stop()]);
   }
 
@@ -171,11 +182,16 @@ export class FleetRunner implements Runner {
       const { by = null, reason = null } = command;
       const pause = this.#stored.pause ?? { at: isoOf(this.#job.client.runtime.wall()), by, reason };
       this.#stored = { ...this.#stored, pause: command.action === 'pause' ? pause : undefined };
-      this.#ownChanges++;
       this.#updateState();
     }
-    void this.#refresh();
+    void this.#refresh(command.action === 'run' ? undefined : 'own-change');
     return revision;
+  }
+
+  // ---- following the keys -------------------------------------------------------------------------------------------------------
+
+  get #isOpen(): boolean {
+    return this.#sync.name === 'reading' ? this.#sync.isOpen : this.#sync.name === 'current';
   }
 
   /** Checks the permissions, stores the definition, and finds the runs that were missed before the start. */
@@ -186,7 +202,8 @@ export class FleetRunner implements Runner {
     if (!this.#hasStarted) this.#planner.start(reading, await this.#hasOlderProcess(reading, options));
     await this.#store.register(reading, this.#hasStarted ? this.#planner.since : this.#planner.startedAt, options);
     this.#hasStarted = true;
-    this.#isOpen = true;
+    if (this.#sync.name === 'reading') this.#sync.isOpen = true;
+    else this.#sync = { name: 'current' };
     this.#unwatch();
     this.#issues.delete('CONCLAVE_JOB_LIMITED');
     if (this.#store.limitedBy !== undefined) {
@@ -213,33 +230,40 @@ export class FleetRunner implements Runner {
   }
 
   /** Reads the keys, and again if that is asked for in the meantime. Resolves when a read has succeeded, or the schedule has ended. */
-  #refresh(): Promise<void> {
+  #refresh(cause?: 'own-change' | 'denied'): Promise<void> {
+    if (this.#sync.name !== 'reading') this.#sync = { name: 'reading', isOpen: this.#isOpen, isRepeated: false, ownChanges: 0 };
+    const reads = this.#sync;
+    reads.isRepeated = true;
+    if (cause === 'denied') reads.isOpen = false;
+    if (cause === 'own-change') reads.ownChanges++;
+    reads.done ??= this.#readUntilCurrent(reads);
+    return reads.done;
+  }
+
+  async #readUntilCurrent(reads: Reads): Promise<void> {
+    do await this.#retry(() => this.#read(reads));
+    while (reads.isRepeated && !this.#job.lifetime.signal.aborted);
+    this.#sync = { name: reads.isOpen ? 'current' : 'unopened' };
+    // Events or a scheduled time may have come since the last read was applied.
+    this.#act(false);
+  }
+
+  async #read(reads: Reads): Promise<void> {
     const { signal } = this.#job.lifetime;
-    const read = async (): Promise<void> => {
-      this.#isStale = false;
-      try {
-        const ownChanges = this.#ownChanges;
-        const wasOpen = this.#isOpen;
-        const reading = await this.#copy.replace(() => (wasOpen ? this.#store.read({ signal }) : this.#open(undefined)));
-        // A job that was removed while it runs must stay visible, so that it can be paused.
-        if (wasOpen && !reading.kvs.has(this.#keys.definition)) await this.#store.restoreDefinition(reading, { signal });
-        if (ownChanges === this.#ownChanges) this.#onRead(reading);
-      } catch (error) {
-        this.#isSynced = false;
-        this.#updateState();
-        throw error;
-      }
-    };
-    const readAll = async (): Promise<void> => {
-      do await this.#retry(read);
-      while (this.#isStale && !signal.aborted);
-      this.#reading = undefined;
-      // Events or a scheduled time may have come since the last read was applied.
-      this.#act(false);
-    };
-    this.#isStale = true;
-    this.#reading ??= readAll();
-    return this.#reading;
+    const { isOpen: wasOpen, ownChanges } = reads;
+    reads.isRepeated = false;
+    try {
+      const reading = await this.#copy.replace(() => (wasOpen ? this.#store.read({ signal }) : this.#open(undefined)));
+      // A job that was removed while it runs must stay visible, so that it can be paused.
+      if (wasOpen && !reading.kvs.has(this.#keys.definition)) await this.#store.restoreDefinition(reading, { signal });
+      reads.ownChanges -= ownChanges;
+      if (reads.ownChanges === 0) this.#onRead(reading);
+    } catch (error) {
+      this.#isSynced = false;
+      if (isConclaveError(error, 'permission-denied')) reads.isOpen = false;
+      this.#updateState();
+      throw error;
+    }
   }
 
   #onRead({ kvs, revision }: Reading): void {
@@ -247,10 +271,9 @@ export class FleetRunner implements Runner {
     if (lifetime.isClosing) return;
     this.#isSynced = true;
     this.#heardAt = client.runtime.monotonic();
-    this.#copiedChanges = this.#ownChanges;
     const queue = [...kvs.values()].filter(({ key }) => key.startsWith(`${this.#keys.queue}/`));
     warnOfStray({ client, kind: lockKind, name: this.#keys.queue }, queue);
-    if (this.#working === undefined) this.#issues.delete('CONCLAVE_JOB_BLOCKED');
+    if (this.#activity.name !== 'working') this.#issues.delete('CONCLAVE_JOB_BLOCKED');
     this.#takeCopy();
     this.#act(true);
     if (!this.#isOver()) this.#stopWatching ??= this.#watch(revision);
@@ -265,8 +288,7 @@ export class FleetRunner implements Runner {
     this.#hasNewEvents = true;
     runtime.endOfTurn(() => {
       this.#hasNewEvents = false;
-      // A read is on its way after each change by this process.
-      if (this.#copiedChanges !== this.#ownChanges || this.#job.lifetime.isClosing) return;
+      if ((this.#sync.name === 'reading' && this.#sync.ownChanges > 0) || this.#job.lifetime.isClosing) return;
       this.#takeCopy();
       this.#act(false);
     });
@@ -284,6 +306,41 @@ export class FleetRunner implements Runner {
     if (copy.pause !== undefined && activeRun(copy)?.request === null) this.#worker.wake();
   }
 
+  /** Starts the watches, and the reads after their silence. Returns the function that ends both. */
+  #watch(revision: bigint): () => void {
+    const { client, name } = this.#job;
+    const checkSilence = (): void => {
+      const leftMs = Math.floor(silenceMs - this.#silentMs);
+      if (leftMs <= 0 && this.#sync.name !== 'reading') void this.#refresh();
+      cancelCheck = later(client.runtime, leftMs > 0 ? leftMs : silenceMs, checkSilence, { background: true });
+    };
+    const onError = (err: unknown): void => {
+      client.runtime.log.warn({ err, schedule: name }, 'the watch of a schedule has ended; reading its keys again');
+      this.#unwatch();
+      this.#stopWatching = later(client.runtime, rewatchMs, () => {
+        this.#unwatch();
+        void this.#refresh();
+      });
+    };
+    let cancelCheck = later(client.runtime, silenceMs, checkSilence, { background: true });
+    const stopWatches = this.#store.watch(revision, (event) => this.#onEvent(event), onError);
+    return () => {
+      cancelCheck();
+      stopWatches();
+    };
+  }
+
+  get #silentMs(): number {
+    return this.#job.client.runtime.monotonic() - this.#heardAt;
+  }
+
+  #unwatch(): void {
+    this.#stopWatching?.();
+    this.#stopWatching = undefined;
+  }
+
+  // ---- starting runs ------------------------------------------------------------------------------------------------------------
+
   /**
    * Starts a run or a wait if one is due, and updates the state.
    *
@@ -291,12 +348,12 @@ export class FleetRunner implements Runner {
    */
   #act(isFresh: boolean): void {
     if (this.#job.lifetime.isClosing) return;
-    if (isFresh || this.#reading === undefined) {
+    if (isFresh || this.#sync.name !== 'reading') {
       // If all processes tried the lock of a busy store whenever it is free, they would keep the store busy.
       const isOutrun = this.#stored.holder !== undefined && this.#affinity.isStoreBusy;
-      if (isOutrun || this.#wait?.progress !== progressOf(this.#stored, this.#keys)) this.#endWait();
+      if (isOutrun || this.#activity.wait?.progress !== progressOf(this.#stored, this.#keys)) this.#endWait();
       this.#affinity.update(this.#stored, this.next);
-      if (this.#working === undefined && this.#stored.holder === undefined) this.#startIfDue(isFresh);
+      if (this.#activity.name !== 'working' && this.#stored.holder === undefined) this.#startIfDue(isFresh);
       this.#restorePatternLater();
       if (this.#isOver()) {
         this.#unwatch();
@@ -335,16 +392,17 @@ export class FleetRunner implements Runner {
   #isOver(): boolean {
     const { holder, pause, scheduled } = this.#stored;
     const mayRunAfterPause = pause !== undefined && (this.#job.settings.missed !== 'skip' || scheduled[0]?.endedAt === null);
-    const isBusy = holder !== undefined || this.#working !== undefined || this.#wait !== undefined;
-    return this.next === undefined && !isBusy && !mayRunAfterPause;
+    return this.next === undefined && holder === undefined && this.#activity.name === 'idle' && !mayRunAfterPause;
   }
 
   #startIfDue(isFresh: boolean): void {
     const plan = this.#planner.plan(this.#stored, isFresh);
     const isTakeover = plan?.earlier !== undefined;
+    const { wait } = this.#activity;
     if (plan === undefined) this.#endWait();
-    else if (this.#affinity.mayTryAtOnce(isTakeover) || this.#wait?.isOver === true) this.#working = this.#work(isTakeover);
-    else this.#wait ??= this.#startWait();
+    else if (this.#affinity.mayTryAtOnce(isTakeover) || wait?.isOver === true)
+      this.#activity = { name: 'working', wait, done: this.#work(isTakeover) };
+    else this.#activity = { name: 'waiting', wait: wait ?? this.#startWait() };
   }
 
   /** Gives the first process time to start the run. Then reads the keys, which is cheaper than the lock if only the events are late. */
@@ -362,7 +420,7 @@ export class FleetRunner implements Runner {
       }
       const startedAt = runtime.monotonic();
       await this.#refresh();
-      if (this.#wait !== wait) return;
+      if (this.#activity.wait !== wait) return;
       // `isStoreBusy` turns true only after a second slow answer, so a slow first read is repeated.
       const isUnclear = ++reads === 1 && runtime.monotonic() - startedAt >= busyMs;
       wait.isOver = isLast || !(isUnclear || affinity.isStoreBusy);
@@ -374,8 +432,8 @@ export class FleetRunner implements Runner {
   }
 
   #endWait(): void {
-    this.#wait?.cancel();
-    this.#wait = undefined;
+    this.#activity.wait?.cancel();
+    this.#activity = this.#activity.name === 'working' ? { ...this.#activity, wait: undefined } : { name: 'idle' };
   }
 
   async #work(isTakeover: boolean): Promise<void> {
@@ -395,16 +453,15 @@ export class FleetRunner implements Runner {
         });
       } catch (error) {
         if (isRetryable(error)) this.#isSynced = false;
-        if (isConclaveError(error, 'permission-denied')) this.#isOpen = false;
         this.#updateState();
-        void this.#refresh();
+        void this.#refresh(isConclaveError(error, 'permission-denied') ? 'denied' : undefined);
         throw error;
       }
     });
     if (this.#affinity.isStoreBusy) this.#endWait();
-    this.#working = undefined;
-    this.#ownChanges++;
-    void this.#refresh();
+    const { wait } = this.#activity;
+    this.#activity = wait === undefined ? { name: 'idle' } : { name: 'waiting', wait };
+    void this.#refresh('own-change');
   }
 
   /** Retries `work` until it succeeds or the schedule ends, so that a temporary error does not cost a scheduled run. */
@@ -419,7 +476,6 @@ export class FleetRunner implements Runner {
       if (isRetryable(err, 'lock-lost'))
         client.runtime.log.warn({ err, schedule: name }, 'a scheduled run could not be completed; retrying');
       else this.#addIssue('CONCLAVE_JOB_BLOCKED', 'cannot run until this is corrected; retrying', err);
-      if (isConclaveError(err, 'permission-denied')) this.#isOpen = false;
       return true;
     };
     try {
@@ -430,38 +486,7 @@ export class FleetRunner implements Runner {
     }
   }
 
-  #watch(revision: bigint): () => void {
-    const { client, name } = this.#job;
-    const onError = (err: unknown): void => {
-      client.runtime.log.warn({ err, schedule: name }, 'the watch of a schedule has ended; reading its keys again');
-      this.#unwatch();
-      this.#stopWatching = later(client.runtime, rewatchMs, () => {
-        this.#unwatch();
-        void this.#refresh();
-      });
-    };
-    this.#readAfterSilence();
-    return this.#store.watch(revision, (event) => this.#onEvent(event), onError);
-  }
-
-  get #silentMs(): number {
-    return this.#job.client.runtime.monotonic() - this.#heardAt;
-  }
-
-  #readAfterSilence(delayMs = silenceMs): void {
-    const check = (): void => {
-      const leftMs = Math.floor(silenceMs - this.#silentMs);
-      if (leftMs <= 0 && this.#reading === undefined) void this.#refresh();
-      this.#readAfterSilence(leftMs > 0 ? leftMs : silenceMs);
-    };
-    this.#cancelSilence = later(this.#job.client.runtime, delayMs, check, { background: true });
-  }
-
-  #unwatch(): void {
-    this.#cancelSilence?.();
-    this.#stopWatching?.();
-    this.#stopWatching = undefined;
-  }
+  // ---- the clock and the state --------------------------------------------------------------------------------------------------
 
   /** Sets the timer for the next scheduled time, and then for each following one. */
   #checkLater(): void {
