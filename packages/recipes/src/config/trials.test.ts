@@ -203,6 +203,19 @@ describe('a stage fails', () => {
     expect(await f.c.run(f.processes[1]?.settings.history() as Promise<unknown>)).toMatchObject([{ path: 'http' }]);
   });
 
+  test('if verify begins to fail while all processes have the value, and all drop it within a second', async () => {
+    let isHarmed = false;
+    await using f = await fleetOf(5, (at) => ({ verify: (value) => !(isHarmed && at === 3 && isSlow(value)) }));
+    const trial = await f.start({ stages: ['100%'] });
+    expect(trial.state.phase).toBe('soaking');
+    expect(f.values()).toEqual(Array(5).fill(50));
+    isHarmed = true;
+    while (!f.values().includes(1_000) && trial.state.outcome === 'running') await f.c.advance(50);
+    await f.c.advance(1_000);
+    expect(f.values()).toEqual(Array(5).fill(1_000));
+    expect(await f.c.run(trial.result)).toMatchObject({ outcome: 'failed', failedProcess: { process: { pid: 103 } } });
+  });
+
   test('if a process is cut off, which then drops the value by itself, also with a soak shorter than its lease', async () => {
     await using f = await fleetOf(2);
     const trial = await f.start({ soakMs: 2_000 });
