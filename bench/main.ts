@@ -11,15 +11,12 @@
 //   npm run bench -- overload [--rounds 3]                             recovery of three members that were starved of CPU, also on etcd; checks the floor
 //   npm run bench -- serve [--rounds 3] [--ms 3000] [--keys 100000]    Conclave only: healing of a wiped disk; serve beside conclave-server
 //   npm run bench -- sizing [--rate 200] [--retention 60]              Conclave only: memory and disk under hours of locks. See sizing.ts
-//   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load; fails if the leader changes
-//   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys; fails if the client loses a lock meanwhile
 //   npm run bench -- locks [--rounds 9] [--ms 1000]                    lock() beside its bare calls, npm etcd3 and Redis; checks the floors
 //   npm run bench -- locks --before COMMIT                             lock() beside that of an earlier commit
 //   npm run bench -- queue [--rounds 5] [--keys 10000,100000]          the queue beside etcd and BullMQ; checks the floor. Then long queues
-//   npm run bench -- trials [--rounds 5]                               return of 20 processes from a failed trial, on each installed server
 //   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store; checks the floors
 //
-// Further options: [--heartbeat 100] [--election 1000] for `failover` and `heartbeats`, [--out bench/results/<benchmark>.json].
+// Further options: [--heartbeat 100] [--election 1000] for `failover`, [--out bench/results/<benchmark>.json].
 // Each round gives a ratio, Conclave divided by the other side; the output has the median and the range. Higher is better for rates,
 // lower for CPU and times.
 import { mkdirSync, writeFileSync } from 'node:fs';
@@ -32,7 +29,6 @@ import { benchFailover, failoverOptions } from './failover.ts';
 import { machine } from './figures.ts';
 import { benchConnections, benchFleet, fleetOptions } from './fleet/main.ts';
 import { lastRelease } from './floors.ts';
-import { benchHeartbeats } from './heartbeats.ts';
 import { benchKeys, keysOptions } from './keys/main.ts';
 import { benchLocks, benchLocksBeside } from './locks.ts';
 import { benchOverload } from './overload.ts';
@@ -41,8 +37,6 @@ import { benchQueue, benchQueuePeers } from './queue.ts';
 import { benchServe } from './serve.ts';
 import { benchSingle } from './single.ts';
 import { benchSizing, sizingOptions } from './sizing.ts';
-import { benchTrials } from './trials.ts';
-import { benchViews } from './views.ts';
 import { workloadNames } from './workload.ts';
 
 const { values: options, positionals } = parseArgs({
@@ -94,14 +88,11 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   crossings: () => benchCrossings(newestEtcd),
   serve: () => benchServe({ rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000), keys: Number(options.keys ?? 100_000) }),
   sizing: () => benchSizing(options),
-  heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
   locks() {
     const own = { ...compared, etcd: newestEtcd, rounds: Number(options.rounds ?? 9) } as const;
     return options.before === undefined ? benchLocks(own) : benchLocksBeside(options.before, own);
   },
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
-  trials: () => benchTrials(compared.rounds),
-  views: () => benchViews({ etcd, rounds: Number(options.rounds ?? 3), sizes: (options.keys ?? '100000,1000000').split(',').map(Number) }),
 };
 const bench = benches[what];
 if (bench === undefined) {
@@ -109,7 +100,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['keys', 'fleet', 'connections', 'serve', 'sizing', 'heartbeats', 'trials', 'dashboard'].includes(what)) {
+if (!hasEtcd && !['keys', 'fleet', 'connections', 'serve', 'sizing', 'dashboard'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );

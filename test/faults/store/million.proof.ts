@@ -1,4 +1,4 @@
-// `npm run bench -- keys` and `-- heartbeats` measure the times of such a store.
+// `npm run bench -- keys` measures the times of such a store.
 import { readFileSync } from 'node:fs';
 import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { launchServer, type RunningProcess } from '@conclave/testkit';

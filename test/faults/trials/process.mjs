@@ -11,17 +11,12 @@ setInterval(() => say('alive'), 500);
 const client = await connect({ endpoints: address, deadlineMs: 60_000 });
 
 if (tried === undefined) {
-  let failing = 'unhealthy';
   const schema = z.object({ mode: z.string().default('old') });
-  const settings = await config(client, service, { schema, report: true, verify: ({ mode }) => mode !== failing });
-  process.on('SIGUSR2', () => {
-    failing = settings.value.mode;
-  });
+  const settings = await config(client, service, { schema, report: true, verify: ({ mode }) => mode !== 'unhealthy' });
   settings
     .select(({ mode }) => mode)
     .subscribe((mode) => {
-      // All processes of a machine share this clock.
-      say(`value ${mode} ${Number(process.hrtime.bigint()) / 1e6}`);
+      say(`value ${mode}`);
       if (mode === 'crash') throw new Error('the value has crashed the process');
       if (mode === 'block') Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 120_000);
     });

@@ -9,8 +9,6 @@ export interface Supervised {
   readonly child: ChildProcess;
   /** Values of its setting `mode`, in order. */
   readonly seen: string[];
-  /** Time of its latest value in milliseconds, by the monotonic clock of the machine. */
-  changedAt: number;
   isReady: boolean;
   errors: string;
 }
@@ -69,19 +67,17 @@ export class SupervisedFleet implements AsyncDisposable {
   #startProcess(): void {
     if (this.#isClosed) return;
     const child = this.#spawn(this.#args);
-    const one: Supervised = { child, seen: [], changedAt: 0, isReady: false, errors: '' };
+    const one: Supervised = { child, seen: [], isReady: false, errors: '' };
     this.all.push(one);
     const watchdog = setTimeout(() => one.isReady && child.kill('SIGKILL'), silenceMs);
     child.stderr?.on('data', (chunk: Buffer) => {
       one.errors += chunk;
     });
     createInterface(child.stdout as NodeJS.ReadableStream).on('line', (line) => {
-      const [word, value = '', at] = line.split(' ');
+      const [word, value = ''] = line.split(' ');
       watchdog.refresh();
       one.isReady ||= word === 'ready';
-      if (word !== 'value') return;
-      one.seen.push(value);
-      one.changedAt = Number(at);
+      if (word === 'value') one.seen.push(value);
     });
     child.on('close', () => {
       clearTimeout(watchdog);
