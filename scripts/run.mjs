@@ -66,8 +66,39 @@ function ensureExample(name) {
 }
 
 const onSources = ['--conditions=@conclave/source', '--import', 'tsx'];
-const script = (file, scriptArgs = []) => run(process.execPath, [...onSources, file, ...scriptArgs]);
+const script = (file) => run(process.execPath, [...onSources, file, ...args]);
 const vitest = (vitestArgs, env = {}) => tool('vitest', 'vitest', ['run', ...vitestArgs], { env: { ...process.env, ...env } });
+
+/** Scripts that need no build, by task. */
+const scripts = {
+  check: 'scripts/check.ts',
+  generate: 'scripts/generate.ts',
+  docs: 'scripts/docs.ts',
+  lockfile: 'scripts/lockfile.ts',
+  sim: 'test/sim/main.ts',
+  'sim:releases': 'test/sim/releases/main.ts',
+};
+
+/** Scripts that need the built packages, by task. */
+const scriptsAfterBuild = {
+  api: 'scripts/api-reports.ts',
+  package: 'test/release/package/main.ts',
+  release: 'scripts/release.ts',
+  conformance: 'scripts/conformance.ts',
+  proofs: 'scripts/proofs.ts',
+  bench: 'bench/main.ts',
+  profile: 'bench/profile/main.ts',
+  compare: 'bench/compare/main.ts',
+  screenshots: 'scripts/screenshots.ts',
+  // Some of the tests that must find the mutants start the built server.
+  mutants: 'test/mutants/main.ts',
+  nemesis: 'test/faults/nemesis/main.ts',
+  powerloss: 'test/faults/powerloss/main.ts',
+  damage: 'test/faults/damage/main.ts',
+  upgrade: 'test/release/upgrade/main.ts',
+  guest: 'test/release/guest/main.ts',
+  soak: 'test/faults/soak/main.ts',
+};
 
 const tasks = {
   start: () => {
@@ -100,78 +131,12 @@ const tasks = {
     const selection = args.length === 0 ? ['test/docs/examples'] : ['test/docs/examples/pages', '--reporter=default', '-t', args.join('|')];
     vitest(['--config', 'vitest.proofs.config.ts', '--mode', 'side-by-side', ...selection]);
   },
-  check: () => script('scripts/check.ts', args),
-  generate: () => script('scripts/generate.ts', args),
-  api: () => {
-    ensureBuilt();
-    script('scripts/api-reports.ts', args);
-  },
-  docs: () => script('scripts/docs.ts', args),
-  lockfile: () => script('scripts/lockfile.ts', args),
-  package: () => {
-    ensureBuilt();
-    script('test/release/package/main.ts', args);
-  },
-  release: () => {
-    ensureBuilt();
-    script('scripts/release.ts', args);
-  },
-  conformance: () => {
-    ensureBuilt();
-    script('scripts/conformance.ts', args);
-  },
-  proofs: () => {
-    ensureBuilt();
-    script('scripts/proofs.ts', args);
-  },
-  bench: () => {
-    ensureBuilt();
-    script('bench/main.ts', args);
-  },
-  profile: () => {
-    ensureBuilt();
-    script('bench/profile/main.ts', args);
-  },
-  compare: () => {
-    ensureBuilt();
-    script('bench/compare/main.ts', args);
-  },
-  screenshots: () => {
-    ensureBuilt();
-    script('scripts/screenshots.ts', args);
-  },
-  sim: () => script('test/sim/main.ts', args),
-  'sim:releases': () => script('test/sim/releases/main.ts', args),
-  mutants: () => {
-    // Some of the tests that must find the mutants start the built server.
-    ensureBuilt();
-    script('test/mutants/main.ts', args);
-  },
-  nemesis: () => {
-    ensureBuilt();
-    script('test/faults/nemesis/main.ts', args);
-  },
-  powerloss: () => {
-    ensureBuilt();
-    script('test/faults/powerloss/main.ts', args);
-  },
-  damage: () => {
-    ensureBuilt();
-    script('test/faults/damage/main.ts', args);
-  },
-  upgrade: () => {
-    ensureBuilt();
-    script('test/release/upgrade/main.ts', args);
-  },
-  guest: () => {
-    ensureBuilt();
-    script('test/release/guest/main.ts', args);
-  },
-  soak: () => {
-    ensureBuilt();
-    script('test/faults/soak/main.ts', args);
-  },
 };
+for (const [name, file] of Object.entries({ ...scripts, ...scriptsAfterBuild }))
+  tasks[name] = () => {
+    if (name in scriptsAfterBuild) ensureBuilt();
+    script(file);
+  };
 
 if (!Object.hasOwn(tasks, task)) {
   console.error(`Unknown task ${task}. Known: ${Object.keys(tasks).join(', ')}.`);
