@@ -51,7 +51,7 @@ export class KeepAlives {
       reply();
       return;
     }
-    // The renewal may come later in the packet.
+    // Waits until the rest of the packet has been handled, because the renewal may follow the request that `reply` answers.
     void Promise.resolve().then(() => {
       if (this.#latest?.peer === peer) this.#latest.renewed.then(reply, reply);
       else reply();
