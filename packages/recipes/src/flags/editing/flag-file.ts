@@ -42,7 +42,7 @@ interface Strays {
 export interface ParsedFlagFile {
   /** Undefined if the file was given as an object. */
   readonly text: string | undefined;
-  /** Field of that name, not yet validated. */
+  /** Value of {@link FlagFile.undeclared} as the file gave it, not yet validated. */
   readonly undeclared: unknown;
   /** Names that may be flags with the wrong indentation. */
   readonly strays: Strays;
