@@ -237,7 +237,7 @@ async function confirmRemoval(cli: Context, plan: View, { access, users }: { acc
       ? `No process was seen to log in as ${login}.`
       : [`These processes still log in as ${login}, and would lose their locks and registrations:`, tableOf(processes)],
     unknown.length > 0 && [
-      'The user of these processes is unknown, because they run 0.3.0 or older, or have no password:',
+      'The user of these processes is unknown, because they run an older version, or have no password:',
       tableOf(unknown),
     ],
     'Not seen are processes that only read, wait for a schedule or have "identity: false", and other clients of etcd.',

@@ -42,7 +42,7 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
   name: 'leaders',
   summary: 'Show who leads each election, and the candidates',
   details: [
-    'A candidate of Go, or with a release or role up to 0.3.0, is known only by its value. The store records no times, so past changes of a leader cannot be listed: --watch and the screen Leaders of "conclave ui" list those that they see while they run. Each new leader has a higher token. An election without values may be a lock of Go.',
+    'A candidate of Go is known only by its value. That can also hold for one that runs an older version, or whose role an older version has made. The store records no times, so past changes of a leader cannot be listed: --watch and the screen Leaders of "conclave ui" list those that they see while they run. Each new leader has a higher token. An election without values may be a lock of Go.',
   ],
   examples: [
     ['Who leads?', 'conclave leaders'],

@@ -43,7 +43,7 @@ const release: Command<{ name: string; token?: string }> = {
 export const locks: Command<{ name?: string; prefix?: string[] }> = {
   name: 'locks',
   summary: 'Show who holds each lock, since when, and who waits',
-  details: ['The time shown is when the process asked for the lock. Go clients, etcdctl and version 0.1.0 show as unknown.'],
+  details: ['The time shown is when the process asked for the lock. Go clients and etcdctl show as unknown, and so may an older version.'],
   examples: [
     ['Which locks are held, and is there a deadlock?', 'conclave locks'],
     ['Who holds this lock, since when, and who waits?', 'conclave locks accounts/42'],

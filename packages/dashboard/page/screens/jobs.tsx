@@ -313,7 +313,7 @@ function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
 
 function Controls({ job: { name, pause, definition, absence } }: { job: JobRow }) {
   const ignored = definition === null && (
-    <Notice tone="warning">Only processes on version 0.1.0 have run this job, and they ignore this.</Notice>
+    <Notice tone="warning">Only processes on an older version have run this job, and they ignore this.</Notice>
   );
   const pausing = () => (
     <Dialog title={`Pause ${name}?`} verb="Pause" done={`${name} is paused.`} run={(reason) => call('jobs.pause', { name, reason })}>

@@ -110,7 +110,7 @@ class CommitSalvage {
   async run(reachedIndex: number): Promise<Salvaged> {
     const { indexOfMeta, indexOfSums, lacksSums } = this.#reader;
     const index = this.#keys.isExact ? indexOfSums : (indexOfMeta ?? indexOfSums);
-    if (lacksSums) this.#doubts.add('The database has no sums, as up to release 0.3.0, so lost rows can go unnoticed.');
+    if (lacksSums) this.#doubts.add('The database has no sums, like that of an older version, so lost rows can go unnoticed.');
     else if (!this.#keys.isExact) this.#doubts.add('Some damage in the database cannot be attributed to a key.');
     await this.#loadContext(index);
     await this.#backend.commit({ rows: this.#keyRows() });
