@@ -177,7 +177,7 @@ class SnapshotCall {
 
   #open(endpoint: Endpoint, token: Token): void {
     this.#endpoint = endpoint;
-    endpoint.begin(false);
+    endpoint.begin('background');
     this.#chain?.attempt(endpoint.address);
     this.#stream = endpoint.connection.stream(
       snapshot.path,
@@ -204,7 +204,7 @@ class SnapshotCall {
     // A token is rejected before any data is sent.
     this.#chain?.fail(end.code, end.message);
     this.#endpoint = undefined;
-    endpoint.end(false, true);
+    endpoint.end('background', 'heard');
     this.#engine.authenticator?.refuse(token);
     this.onReady();
   }
@@ -227,7 +227,7 @@ class SnapshotCall {
     this.#engine.parked.delete(this);
     this.#engine.balancer.forget(this);
     this.#engine.authenticator?.forget(this);
-    this.#endpoint?.end(false, true);
+    this.#endpoint?.end('background', 'heard');
     this.#stream?.cancel();
     this.#chain?.end(error);
     this.#queue.end(error === undefined ? {} : { error });

@@ -1,6 +1,7 @@
 import type { Call, CallEnd, CallOptions, Metadata } from '@conclave/wire';
 import type { Timed, Wait } from '../connection/adaptive-timeout.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
+import type { Traffic } from '../connection/liveness.ts';
 import { isAnswer } from '../errors/from-call-end.ts';
 import type { Outgoing } from './outgoing.ts';
 
@@ -44,7 +45,7 @@ export class Attempt {
       host.meter?.callRepeated(path);
       host.runtime.log.debug({ path, endpoint: endpoint.address, grpcCode: failure?.code, reason: failure?.message }, 'a call is retried');
     }
-    endpoint.begin(true, procedure.isCostly);
+    endpoint.begin(this.#traffic);
     chain?.attempt(endpoint.address);
     procedure.onSend?.(context, endpoint);
     const options = callOptions(deadline, chain === undefined ? token : chain.metadata(token));
@@ -62,8 +63,12 @@ export class Attempt {
     if (call === undefined) return;
     this.#call = undefined;
     this.#request.host.balancer.adaptiveTimeout.end(this.#timing);
-    this.endpoint.end(true, false, this.#request.procedure.isCostly);
+    this.endpoint.end(this.#traffic, 'unheard');
     call.cancel();
+  }
+
+  get #traffic(): Traffic {
+    return this.#request.procedure.isCostly === true ? 'costly' : 'awaited';
   }
 
   #onEnd(end: CallEnd, response: Uint8Array | undefined): void {
@@ -73,7 +78,7 @@ export class Attempt {
     const tookMs = end.code === 0 ? adaptiveTimeout.measure(this.#timing) : adaptiveTimeout.end(this.#timing);
     if (this.#timing !== undefined) this.#listener.onTimed(end, tookMs);
     const isSlow = this.#timing?.overdueAt !== undefined && tookMs >= (end.code === 0 ? adaptiveTimeout.timeoutMs : fairDeadlineMs);
-    this.endpoint.end(true, isAnswer(end), this.#request.procedure.isCostly);
+    this.endpoint.end(this.#traffic, isAnswer(end) ? 'heard' : 'unheard');
     this.endpoint.judge(end, isSlow);
     this.#listener.onEnd(this, end, response);
   }

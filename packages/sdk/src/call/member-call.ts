@@ -37,11 +37,11 @@ export function callMember(engine: CallHost, endpoint: Endpoint, memberRequest: 
   const send = (): void => {
     hasPassed = true;
     if (isSettled) return;
-    endpoint.begin(true);
+    endpoint.begin('awaited');
     chain?.attempt(endpoint.address);
     const metadata = chain?.metadata(own) ?? own;
     endpoint.connection.unary(path, request, { deadline, metadata }, (end, response) => {
-      endpoint.end(true, end.code === 0);
+      endpoint.end('awaited', end.code === 0 ? 'heard' : 'unheard');
       settle(end.code === 0 ? undefined : fromCallEnd(end, false), response);
     });
   };

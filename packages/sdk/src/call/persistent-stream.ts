@@ -1,6 +1,7 @@
 import type { CallEnd, ClientStream, Metadata, Timer } from '@conclave/wire';
 import type { Endpoint, MovableStream } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
+import type { Hearing } from '../connection/liveness.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, refusesToken } from '../errors/from-call-end.ts';
 import { anonymous, refusalsMax, type Token } from '../login/token.ts';
@@ -130,7 +131,7 @@ export class PersistentStream implements MovableStream {
     const stream = this.#stream;
     const endpoint = this.#endpoint;
     if (stream === undefined || endpoint === undefined) return;
-    this.#forget(endpoint, false, broken('unavailable', 'a response was overdue'));
+    this.#forget(endpoint, 'unheard', broken('unavailable', 'a response was overdue'));
     endpoint.liveness.ping();
     stream.cancel();
     this.#afterLoss(undefined);
@@ -140,7 +141,7 @@ export class PersistentStream implements MovableStream {
   renewToken(): boolean {
     const stream = this.#stream;
     if (stream === undefined || this.#endpoint === undefined || !this.#refuseToken()) return false;
-    this.#forget(this.#endpoint, true, broken('unauthenticated', 'the server rejected the token'));
+    this.#forget(this.#endpoint, 'heard', broken('unauthenticated', 'the server rejected the token'));
     stream.cancel();
     this.#afterLoss(undefined);
     return true;
@@ -158,7 +159,7 @@ export class PersistentStream implements MovableStream {
     this.#engine.balancer.forget(this);
     this.#engine.authenticator?.forget(this);
     const stream = this.#stream;
-    if (this.#endpoint !== undefined) this.#forget(this.#endpoint, false, undefined);
+    if (this.#endpoint !== undefined) this.#forget(this.#endpoint, 'unheard', undefined);
     else this.#endChain(undefined);
     stream?.cancel();
   }
@@ -196,7 +197,7 @@ export class PersistentStream implements MovableStream {
   #openOn(endpoint: Endpoint, token: Token): void {
     this.#endpoint = endpoint;
     this.#token = token;
-    endpoint.begin(false);
+    endpoint.begin('background');
     endpoint.carry(this);
     this.#chain?.attempt(endpoint.address);
     const options = { metadata: this.#chain?.metadata(token.stream) ?? token.stream };
@@ -222,7 +223,7 @@ export class PersistentStream implements MovableStream {
   #onEnd(endpoint: Endpoint, end: CallEnd): void {
     const isTokenRefused = refusesToken(end.code, end.message) && this.#engine.authenticator !== undefined;
     const mayRenew = isTokenRefused && this.#refuseToken();
-    this.#forget(endpoint, !end.notProcessed, end.code === 0 ? undefined : fromCallEnd(end, false));
+    this.#forget(endpoint, end.notProcessed ? 'unheard' : 'heard', end.code === 0 ? undefined : fromCallEnd(end, false));
     if (isTokenRefused && !mayRenew) this.onRefused(fromCallEnd(end, false));
     else this.#afterLoss(isTokenRefused ? undefined : end);
   }
@@ -246,12 +247,12 @@ export class PersistentStream implements MovableStream {
   }
 
   /** @param error - reported to the middleware; undefined if the stream was closed on purpose */
-  #forget(endpoint: Endpoint, heard: boolean, error: ConclaveError | undefined): void {
+  #forget(endpoint: Endpoint, hearing: Hearing, error: ConclaveError | undefined): void {
     this.#stream = undefined;
     this.#endpoint = undefined;
     this.#avoid = endpoint;
     endpoint.drop(this);
-    endpoint.end(false, heard);
+    endpoint.end('background', hearing);
     this.#endChain(error);
   }
 }

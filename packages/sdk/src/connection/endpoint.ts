@@ -13,7 +13,7 @@ import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { type AdaptiveTimeout, silentMs, type Wait, waitMsMax } from './adaptive-timeout.ts';
 import { Breaker, type Health } from './breaker.ts';
-import { type KeepaliveSettings, Liveness, type Peer } from './liveness.ts';
+import { type Hearing, type KeepaliveSettings, Liveness, type Peer, type Traffic } from './liveness.ts';
 import { redial } from './redial.ts';
 
 /** Limits an attempt to connect. The kernel retries with growing pauses, so a new attempt succeeds earlier. */
@@ -164,14 +164,14 @@ export class Endpoint implements Peer {
     if (this.#retryTimer === undefined && (this.state === 'idle' || this.state === 'failed')) this.#connection.connect();
   }
 
-  /** Registers a call or stream. @param isCostly - a repeat would cost the server much */
-  begin(isAwaited: boolean, isCostly = false): void {
-    this.liveness.begin(isAwaited, isCostly);
+  /** Registers a call or stream. */
+  begin(traffic: Traffic): void {
+    this.liveness.begin(traffic);
   }
 
-  /** Unregisters a call or stream, once for each `begin`. @param heard - the peer has sent something */
-  end(wasAwaited: boolean, heard: boolean, isCostly = false): void {
-    this.liveness.end(wasAwaited, heard, isCostly);
+  /** Unregisters a call or stream, once for each `begin` and with the same `traffic`. */
+  end(traffic: Traffic, hearing: Hearing): void {
+    this.liveness.end(traffic, hearing);
     if (this.#isRetired && this.liveness.isIdle) this.close();
   }
 

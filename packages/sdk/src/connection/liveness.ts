@@ -33,6 +33,15 @@ export function clampKeepalive(keepaliveMs = 10_000, keepaliveTimeoutMs = 2_000)
   return { keepaliveMs: Math.max(pingFloorMs, keepaliveMs), keepaliveTimeoutMs: Math.max(100, keepaliveTimeoutMs) };
 }
 
+/**
+ * Kind of an open call or stream. A caller waits for the response to an `awaited` one. A `costly` one is awaited too, and a repeat
+ * would cost the server much. A `background` one may stay silent for long.
+ */
+export type Traffic = 'awaited' | 'costly' | 'background';
+
+/** Whether the end of a call or stream shows that the peer has sent something. */
+export type Hearing = 'heard' | 'unheard';
+
 /** The endpoint that is watched. */
 export interface Peer {
   readonly connection: Connection;
@@ -123,9 +132,10 @@ export class Liveness {
   }
 
   /** Registers a call or stream. */
-  begin(isAwaited: boolean, isCostly: boolean): void {
+  begin(traffic: Traffic): void {
     const ticking = this.#ticking;
-    if (isCostly) this.#open.costly++;
+    const isAwaited = traffic !== 'background';
+    if (traffic === 'costly') this.#open.costly++;
     if (isAwaited) this.#open.awaiting++;
     if (this.#open.all++ === 0 && ticking !== undefined) ticking.silentMs = undefined;
     if (ticking === undefined) this.#usedSince = this.#runtime.monotonic();
@@ -135,11 +145,12 @@ export class Liveness {
     if (isAwaited && this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= unansweredSilenceMs) this.ping();
   }
 
-  end(wasAwaited: boolean, heard: boolean, isCostly: boolean): void {
-    if (isCostly) this.#open.costly--;
+  end(traffic: Traffic, hearing: Hearing): void {
+    const wasAwaited = traffic !== 'background';
+    if (traffic === 'costly') this.#open.costly--;
     if (wasAwaited) this.#open.awaiting--;
     this.#open.all--;
-    if (heard) this.hear();
+    if (hearing === 'heard') this.hear();
     else if (wasAwaited) this.#unansweredAt ??= this.#runtime.monotonic();
   }
 

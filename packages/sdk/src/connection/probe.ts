@@ -30,9 +30,9 @@ interface ProbeReport {
 export function probe(endpoint: Endpoint, options: ProbeOptions, done: (isHealthy: boolean, report: ProbeReport) => void): void {
   const { deadline, metadata, isLocal = false, key = anyKey } = options;
   const request = input.encode({ key, limit: 1, keysOnly: true, serializable: isLocal });
-  endpoint.begin(true);
+  endpoint.begin('awaited');
   endpoint.connection.unary(path, request, { deadline, metadata: { ...metadata, [flushField]: '?' } }, (end, response) => {
-    endpoint.end(true, isAnswer(end));
+    endpoint.end('awaited', isAnswer(end) ? 'heard' : 'unheard');
     const report = { term: (response && headerIn(response)?.raftTerm) ?? 0, flushMs: Number(end.trailer(flushField)) || 0 };
     done(end.code === 0 || (isAnswer(end) && !isMemberAtFault(end)), report);
   });
@@ -52,10 +52,10 @@ const { memberList } = Cluster.methods;
 
 /** Asks a member for its cluster id, which needs no majority. With authentication enabled, some versions require a token. */
 export function askCluster(endpoint: Endpoint, runtime: Runtime, metadata: Metadata, done: (clusterId: bigint | undefined) => void): void {
-  endpoint.begin(true);
+  endpoint.begin('awaited');
   const request = memberList.input.encode({});
   endpoint.connection.unary(memberList.path, request, { deadline: runtime.monotonic() + probeMs, metadata }, (end, response) => {
-    endpoint.end(true, end.code === 0);
+    endpoint.end('awaited', end.code === 0 ? 'heard' : 'unheard');
     // No cluster has the id 0: the response had no header.
     done((response && memberList.output.decode(response).header?.clusterId) || undefined);
   });

@@ -73,7 +73,7 @@ export class RangeStream {
   #open({ endpoint, metadata }: StreamTarget, request: Uint8Array): void {
     this.#chain?.attempt(endpoint.address);
     // Counts as a pending call, so that an unresponsive server is detected as quickly as for other calls.
-    endpoint.begin(true);
+    endpoint.begin('awaited');
     this.#stream = endpoint.connection.stream(
       path,
       { metadata: this.#chain?.metadata(metadata) ?? metadata },
@@ -83,7 +83,7 @@ export class RangeStream {
           this.#onMessage(bytes);
         },
         onEnd: (end) => {
-          endpoint.end(true, !end.notProcessed);
+          endpoint.end('awaited', end.notProcessed ? 'unheard' : 'heard');
           if (end.code === StatusCode.UNIMPLEMENTED) this.#engine.hasRangeStreams = false;
           this.#chain?.end(end.code === 0 ? undefined : fromCallEnd(end, false));
           this.#end();

@@ -169,9 +169,9 @@ export class QuorumProbe {
     const options = { deadline: runtime.monotonic() + readMsMax, metadata: mayBatch ? { ...metadata, [batchField]: 'true' } : metadata };
     const wait = balancer.adaptiveTimeout.begin();
     // No caller waits for the read, so a slow answer is no reason to give up the connection.
-    endpoint.begin(false);
+    endpoint.begin('background');
     endpoint.connection.unary(path, input.encode(request), options, (end, response) => {
-      endpoint.end(false, isAnswer(end));
+      endpoint.end('background', isAnswer(end) ? 'heard' : 'unheard');
       const header = response && headerIn(response);
       const isBatched = end.trailer(batchField) !== undefined;
       if (mayBatch && end.code === 0) this.#isBatched = isBatched;
