@@ -30,7 +30,7 @@ const add: Command<{ name: string; peerUrls: string[]; voter?: boolean }> = {
     const status = await readMembers(cli);
     if (isServe(status)) return await liftRemoval(cli, status, { name, peerUrls, voter });
     // Only the metrics show whether the machines run conclave serve, which would take the new member for the lift of a removal.
-    const late = status.problems.find(({ code, message }) => code === 'timed-out' && message.includes('the metrics of'));
+    const late = status.problems.find(({ waitedFor }) => waitedFor === 'metrics');
     if (late !== undefined && status.members.every(({ requests }) => requests === null))
       throw new Failure('unavailable', `nothing was changed: ${late.message}`);
     const { members } = status;

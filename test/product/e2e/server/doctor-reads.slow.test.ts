@@ -83,7 +83,7 @@ describe('the metrics of a member', () => {
   test('do not stop "members add" if those of another member show that it is etcd', async () => {
     const { stdout, stderr } = await dryRun(['members', 'add', 'm2', 'http://127.0.0.1:1'], ({ members }) => ({
       members: members.map((member) => ({ ...member, release: null })),
-      problems: [{ code: 'timed-out', key: '', message: 'timed out waiting for the metrics of m3:2379' }],
+      problems: [{ code: 'timed-out', key: '', message: 'timed out waiting for the metrics of m3:2379', waitedFor: 'metrics' }],
     }));
     expect(stdout + stderr).toContain('This adds m2');
   });
@@ -95,7 +95,7 @@ describe('the metrics of a member', () => {
     await using client = await clientAt(await proxied(onPage));
     const { cluster, doctor } = operations(client);
     const [status, { checks }] = await Promise.all([cluster.status({ deadlineMs: 2_000 }), doctor.check({ deadlineMs: 2_000 })]);
-    expect(status).toMatchObject({ health: 'unknown', problems: [{ code: 'timed-out' }] });
+    expect(status).toMatchObject({ health: 'unknown', problems: [{ code: 'timed-out', waitedFor: 'metrics' }] });
     expect(checks[0]).toMatchObject({ state: 'skipped', summary: expect.stringContaining('timed out waiting for the metrics') });
   });
 

@@ -26,6 +26,8 @@ export interface Problem {
   readonly message: string;
   /** For `permission-denied`: how much of the prefix the user may read. It is `unknown` after a login with a certificate or a token. */
   readonly readable?: 'none' | 'some' | 'unknown';
+  /** For `timed-out`: the metrics of members, members that are catching up, or the start of the history. Later releases may add values. */
+  readonly waitedFor?: 'metrics' | 'catch-up' | 'history';
 }
 
 /** Fields of every answer of the operations. */

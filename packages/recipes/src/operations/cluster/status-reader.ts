@@ -226,15 +226,16 @@ function timeoutsOf(answers: readonly InspectedAnswer[], isHistoryLate: boolean)
     answers.flatMap((answer) => (answer[flag] === true ? answer.address : [])).join(', ');
   const uninspected = addressesOf('isInspectionLate');
   const lagging = addressesOf('isLagOpen');
-  const subjects = [
-    uninspected !== '' && `the metrics of ${uninspected}, so certificates and any machines and backups of conclave serve are unknown`,
-    lagging !== '' && `${lagging} to catch up with the others`,
-    isHistoryLate && 'the revision at which the history begins',
-  ];
-  const cure = 'Try again, or allow more time with --timeout or deadlineMs';
-  return subjects.flatMap((subject) =>
-    subject === false ? [] : { code: 'timed-out', key: '', message: `timed out waiting for ${subject}. ${cure}` },
-  );
+  const problems: Problem[] = [];
+  const add = (waitedFor: NonNullable<Problem['waitedFor']>, subject: string): void => {
+    const message = `timed out waiting for ${subject}. Try again, or allow more time with --timeout or deadlineMs`;
+    problems.push({ code: 'timed-out', key: '', message, waitedFor });
+  };
+  if (uninspected !== '')
+    add('metrics', `the metrics of ${uninspected}, so certificates and any machines and backups of conclave serve are unknown`);
+  if (lagging !== '') add('catch-up', `${lagging} to catch up with the others`);
+  if (isHistoryLate) add('history', 'the revision at which the history begins');
+  return problems;
 }
 
 /** Returns the leader of the latest term in which a member knows one. */
