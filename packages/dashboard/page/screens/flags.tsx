@@ -266,10 +266,9 @@ function One({ project, name }: { project: string; name: string }) {
 
 /** Has a button and no switch, because a killed flag can be on. */
 function State({ flag }: { flag: FlagInfo }) {
-  const { name, state, audience } = flag;
+  const { name, state, isOffForAll } = flag;
   const isEnabled = state === 'enabled';
-  // Green would say that the feature is in effect.
-  const isOffForAll = audience === 'Off for everyone.';
+  // A flag that is off for all is not green, which would say that the feature is in effect.
   return (
     <span class="switched">
       <Badge tone={isOffForAll || state === 'disabled' ? 'plain' : isEnabled ? 'good' : 'critical'}>{isOffForAll ? 'off' : state}</Badge>

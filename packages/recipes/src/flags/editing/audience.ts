@@ -15,6 +15,11 @@ interface Serving {
   readonly withoutId?: string | undefined;
 }
 
+interface ServedRule {
+  readonly conditions: FlagRule['conditions'];
+  readonly serving: Serving;
+}
+
 const callersDefault = 'the default in the code';
 const customResult = 'the result of a custom rule';
 /** Number of rules that a sentence spells out. */
@@ -72,12 +77,24 @@ export function withTexts(rules: readonly FlagRule[]): FlagRule[] {
   }));
 }
 
-function clausesOf(flag: FlagDefinition, rules: readonly FlagRule[]): string[] {
+/** Returns whether the rules give `false` to everyone, as far as they have exact words. */
+export function isOffForAll(flag: FlagDefinition, rules: readonly FlagRule[]): boolean {
+  const { served, last } = servingsOf(flag, rules);
+  return served.length === 0 && last.name === 'off';
+}
+
+/** Returns the result for everyone else, and the rules before it. Leaves out those at the end that give the same result. */
+function servingsOf(flag: FlagDefinition, rules: readonly FlagRule[]): { readonly served: readonly ServedRule[]; readonly last: Serving } {
   const served = rules.map(({ conditions, result }) => ({ conditions, serving: servingOf(flag, result) }));
-  const { serving: last } = served.pop() as (typeof served)[number];
-  const isRedundant = ({ conditions, serving }: (typeof served)[number]): boolean =>
+  const { serving: last } = served.pop() as ServedRule;
+  const isRedundant = ({ conditions, serving }: ServedRule): boolean =>
     last.name !== undefined && last.name !== customResult && serving.name === last.name && conditions.every(({ attribute }) => attribute);
   served.length = served.findLastIndex((rule) => !isRedundant(rule)) + 1;
+  return { served, last };
+}
+
+function clausesOf(flag: FlagDefinition, rules: readonly FlagRule[]): string[] {
+  const { served, last } = servingsOf(flag, rules);
   const clauses: string[] = [];
   const add = (clause: string): void => void clauses.push(clauses.length === 0 ? clause : `otherwise ${clause}`);
   for (const [at, { conditions, serving }] of served.entries()) {

@@ -4,7 +4,7 @@ import type { Problem } from '../../core/listings/listing.ts';
 import type { FlagContext, FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagSet } from '../evaluation/flag-set.ts';
 import type { FlagLayout } from '../layout.ts';
-import { audienceOf, invalidAudience, withPlainValue, withTexts } from './audience.ts';
+import { audienceOf, invalidAudience, isOffForAll, withPlainValue, withTexts } from './audience.ts';
 import { contentOf } from './flag-editor.ts';
 import { asKilled, type FlagFile, toFlagFile } from './flag-file.ts';
 import { type FlagRule, rulesOf } from './flag-rules.ts';
@@ -20,6 +20,8 @@ export interface FlagInfo {
   readonly description?: string | null;
   /** Sentence that says who gets which variant, for attributes of the type that their rule compares. Its wording may change. */
   readonly audience?: string;
+  /** Set if the flag is enabled and gives `false` to everyone. Custom rules are not examined, so a flag with one lacks it. */
+  readonly isOffForAll?: true;
   /** Rules in their order, as `setRules` takes them. Empty if the flag cannot be evaluated. */
   readonly rules?: readonly FlagRule[];
   /** Null if the flag cannot be evaluated. */
@@ -73,8 +75,12 @@ interface Subject {
   readonly set: FlagSet;
 }
 
+type Explanation = Required<Pick<FlagInfo, 'rules' | 'audience'>> & { readonly isOff: boolean };
+
+const invalidExplanation: Explanation = { rules: [], audience: invalidAudience, isOff: false };
+
 /** Rules of the definitions that were listed before. A change of one flag lists all of them again. */
-const knownRules = new WeakMap<StoredKey, { readonly rules: readonly FlagRule[]; readonly state: string; readonly audience: string }>();
+const knownRules = new WeakMap<StoredKey, Explanation & { readonly state: string }>();
 
 /** Returns the flags, sorted by name. */
 export function flagsIn({ project, layout, set }: Subject, context: FlagContext | undefined, wall: () => number): FlagInfo[] {
@@ -92,14 +98,14 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
     const { value = null, variant = null, reason = 'ERROR' } = context === undefined ? {} : set.evaluate(name, context, wall);
     const state =
       kill !== undefined ? 'killed' : definition === null ? 'invalid' : definition.state === 'DISABLED' ? 'disabled' : 'enabled';
-    const { rules, audience } =
-      definition === null ? { rules: [], audience: invalidAudience } : explained(keys.get(key) as StoredKey, definition, state);
+    const { rules, audience, isOff } = definition === null ? invalidExplanation : explained(keys.get(key) as StoredKey, definition, state);
     return {
       project,
       name,
       state,
       description: (typeof definition?.description === 'string' && definition.description) || null,
       audience,
+      ...(isOff && { isOffForAll: true }),
       rules,
       definition,
       invalidText: definition === null ? (keys.get(key)?.value ?? null) : null,
@@ -112,12 +118,17 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
   });
 }
 
-function explained(key: StoredKey, definition: FlagDefinition, state: FlagInfo['state']): Required<Pick<FlagInfo, 'rules' | 'audience'>> {
+function explained(key: StoredKey, definition: FlagDefinition, state: FlagInfo['state']): Explanation {
   const known = knownRules.get(key);
   if (known?.state === state) return known;
   const rules = withTexts(rulesOf(definition));
   const sentence = audienceOf(definition, rules, state === 'killed' || state === 'disabled' ? state : undefined);
-  const made = { rules, state, audience: withPlainValue(sentence, definition) };
+  const made = {
+    rules,
+    state,
+    audience: withPlainValue(sentence, definition),
+    isOff: state === 'enabled' && isOffForAll(definition, rules),
+  };
   knownRules.set(key, made);
   return made;
 }

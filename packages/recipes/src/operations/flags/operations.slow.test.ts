@@ -277,3 +277,21 @@ test('keeps a description out of the metadata that callers get, and carries it t
   await c.run(ops.setDescription('shop', 'a', 'Winter sale'));
   expect((await c.run(ops.history('shop'))).changes[0]?.edits[0]?.summary).toMatch(/^description/);
 });
+
+test('marks only an enabled flag that gives false to everyone as off for all', async () => {
+  await using c = await cluster({ size: 1 });
+  const ops = operations(await c.client()).flags;
+  const flags = {
+    plain: false,
+    nobody: rollout({ percent: 0 }),
+    some: rollout({ percent: 10 }),
+    listed: rollout({ users: ['ada'], percent: 0 }),
+    on: true,
+    word: 'off',
+    killed: false,
+  };
+  await c.run(ops.import('shop', { flags }));
+  await c.run(ops.kill('shop', 'killed'));
+  const marked = (await c.run(ops.list())).flags.filter(({ isOffForAll }) => isOffForAll);
+  expect(marked.map(({ name }) => name)).toEqual(['nobody', 'plain']);
+});
