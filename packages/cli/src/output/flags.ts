@@ -135,12 +135,12 @@ function audienceOf(flag: FlagInfo): Text {
 }
 
 /** A percentage within a larger rule applies only to those whom the rule leaves to it. */
-function ruleSummary({ percent, definition }: FlagInfo): string | null {
+function ruleSummary({ percent, percentScope, definition }: FlagInfo): string | null {
   if (definition === null) return null;
   const rule = JSON.stringify(definition.targeting ?? {});
   if (percent === null) return rule === '{}' ? `always ${defaultOf(definition)}` : 'by a rule';
-  if (isOfAll(definition.targeting)) return `${percent}%`;
-  return isOfRest(definition.targeting) ? `by a rule, otherwise ${percent}%` : `${percent}% within a rule`;
+  if (percentScope === 'all') return `${percent}%`;
+  return percentScope === 'rest' ? `by a rule, otherwise ${percent}%` : `${percent}% within a rule`;
 }
 
 function defaultOf({ variants, defaultVariant }: FlagDefinition): string {
@@ -174,15 +174,4 @@ function hasAttribute(context: FlagContext, name: string): boolean {
 
 function attributeName(name: string): string {
   return name === 'targetingKey' ? 'the user (--for)' : name;
-}
-
-/** Returns whether the rule of a flag is nothing but a percentage. */
-function isOfAll(targeting: unknown): boolean {
-  return /^\{"(fractional"|if":\[true,)/.test(JSON.stringify(targeting ?? {}));
-}
-
-/** Returns whether a percentage applies to all whom no condition matches. */
-function isOfRest(targeting: unknown): boolean {
-  const branches = (Object(targeting) as { readonly if?: unknown }).if;
-  return isOfAll(targeting) || (Array.isArray(branches) && branches.length % 2 === 1 && isOfRest(branches.at(-1)));
 }

@@ -4,6 +4,7 @@ import { fromStored } from '../definition/description.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { audienceOf, isAbridged, withPlainValue } from './audience.ts';
 import { rulesOf } from './flag-rules.ts';
+import { percentScopeOf } from './rollout.ts';
 
 /** Describes the change of a flag, an evaluator or a kill switch, such as `on 10% → on 50%`. */
 export function summarizeFlagEdit({ old, value }: Pick<Edit, 'old' | 'value'>): string {
@@ -15,7 +16,7 @@ export function summarizeFlagEdit({ old, value }: Pick<Edit, 'old' | 'value'>): 
   if (after === undefined) return `removed (was: ${sentenceOf(before) ?? shortened(old ?? '')})`;
   if (before === undefined) {
     const created = ['created', ...reachOf(after)].join(', ');
-    return isOfAll(targetingOf(after)) ? created : `${created} (${sentenceOf(after) ?? shortened(value ?? '')})`;
+    return percentScopeOf(targetingOf(after)) === 'all' ? created : `${created} (${sentenceOf(after) ?? shortened(value ?? '')})`;
   }
   const [oldValue, newValue] = [before, after].map(plainValueOf);
   if (oldValue === undefined || newValue === undefined || oldValue === newValue)
@@ -40,7 +41,7 @@ function ruleChange(before: object, after: object): string {
   const now = sentenceOf(after);
   const reach = from === to ? 'rule changed' : `${from || '(none)'} → ${to || '(none)'}`;
   const withoutWeights = (rule: string): string => rule.replaceAll(/(?<=\["(?:on|off)",)\d+/g, '');
-  if (from !== to && isOfAll(targetingOf(after)) && withoutWeights(oldRule) === withoutWeights(newRule)) return reach;
+  if (from !== to && percentScopeOf(targetingOf(after)) === 'all' && withoutWeights(oldRule) === withoutWeights(newRule)) return reach;
   if (old === undefined || now === undefined || old === now) return `${reach} (${valueChange(oldRule, newRule)})`;
   const sentences = `${reach} (${old} → ${now})`;
   return isAbridged(old) || isAbridged(now) ? `${sentences}, ${valueChange(oldRule, newRule)}` : sentences;
@@ -68,20 +69,10 @@ function reachOf(flag: object | undefined): string[] {
   const shares = sharesIn(targeting);
   const hasRule = Object.keys(targeting ?? {}).length > 0;
   if (state === 'DISABLED') return ['disabled'];
-  if (!hasRule || isOfAll(targeting)) return shares;
+  const scope = percentScopeOf(targeting);
+  if (!hasRule || scope === 'all') return shares;
   if (shares.length === 0) return ['by a rule'];
-  return [shares.length === 1 && isOfRest(targeting) ? `by a rule, otherwise ${shares[0]}` : `${shares.join(' ')} within a rule`];
-}
-
-/** Returns whether the rule of a flag is nothing but a percentage. */
-function isOfAll(targeting: unknown): boolean {
-  return /^\{"(fractional"|if":\[true,)/.test(JSON.stringify(targeting ?? {}));
-}
-
-/** Returns whether a percentage applies to all whom no condition matches. */
-function isOfRest(targeting: unknown): boolean {
-  const branches = (Object(targeting) as { readonly if?: unknown }).if;
-  return isOfAll(targeting) || (Array.isArray(branches) && branches.length % 2 === 1 && isOfRest(branches.at(-1)));
+  return [shares.length === 1 && scope === 'rest' ? `by a rule, otherwise ${shares[0]}` : `${shares.join(' ')} within a rule`];
 }
 
 /** Returns the first share of each percentage in a rule of flagd, such as `on 10%`. */

@@ -8,7 +8,7 @@ import { audienceOf, invalidAudience, isOffForAll, withPlainValue, withTexts } f
 import { contentOf } from './flag-editor.ts';
 import { asKilled, type FlagFile, toFlagFile } from './flag-file.ts';
 import { type FlagRule, rulesOf } from './flag-rules.ts';
-import { percentOf } from './rollout.ts';
+import { percentOf, percentScopeOf } from './rollout.ts';
 
 /** Flag as it is stored. */
 export interface FlagInfo {
@@ -30,6 +30,8 @@ export interface FlagInfo {
   readonly invalidText: string | null;
   /** Share of the variant that is on; null unless `setPercent` can change it. */
   readonly percent: number | null;
+  /** Users to whom `percent` applies: `all`, the `rest` whom no condition matches, or `some` within a rule. Missing without `percent`. */
+  readonly percentScope?: 'all' | 'rest' | 'some';
   /** Author or note in the kill switch. */
   readonly killedBy: string | null;
   /** Fault of the flag, which may still be in use. */
@@ -99,6 +101,7 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
     const state =
       kill !== undefined ? 'killed' : definition === null ? 'invalid' : definition.state === 'DISABLED' ? 'disabled' : 'enabled';
     const { rules, audience, isOff } = definition === null ? invalidExplanation : explained(keys.get(key) as StoredKey, definition, state);
+    const percent = definition && percentOf(definition);
     return {
       project,
       name,
@@ -109,7 +112,8 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
       rules,
       definition,
       invalidText: definition === null ? (keys.get(key)?.value ?? null) : null,
-      percent: definition && percentOf(definition),
+      percent,
+      ...(percent !== null && { percentScope: percentScopeOf(definition?.targeting) }),
       killedBy: kill?.value.slice(0, 1_000) || null,
       issue: issues.get(key) ?? null,
       revision: `${kill !== undefined && kill.modRevision > written ? kill.modRevision : written}`,

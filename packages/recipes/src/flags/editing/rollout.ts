@@ -129,6 +129,14 @@ export function percentOf(flag: FlagDefinition): number | null {
   return Number.isFinite(percent) ? percent : null;
 }
 
+/** Returns to whom a percentage in the rule applies: to all, to the rest whom no condition matches, or only to some. */
+export function percentScopeOf(targeting: unknown): 'all' | 'rest' | 'some' {
+  if (/^\{"(fractional"|if":\[true,)/.test(JSON.stringify(targeting ?? {}))) return 'all';
+  const branches = (Object(targeting) as { readonly if?: unknown }).if;
+  const hasElse = Array.isArray(branches) && branches.length % 2 === 1;
+  return hasElse && percentScopeOf(branches.at(-1)) !== 'some' ? 'rest' : 'some';
+}
+
 /** Changes the weights of the flag's percentage, and nothing else that decides a user's place. A flag without a rule gets one. */
 export function withPercent(name: string, flag: FlagDefinition, percent: number): FlagDefinition {
   const on = onOf(flag);
