@@ -45,6 +45,7 @@ export type { NameFilter } from './core/listings/name-filter.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
 export type { CallOptions } from './core/options.ts';
 export type { Death, Loss } from './core/presence/deaths.ts';
+export { typeOfFlag } from './flags/definition/declaration.ts';
 export type {
   FlagDifference,
   FlagImport,

@@ -37,7 +37,8 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
   const planned = await flags.import(project, content, { ...checks, prune, preview: true, ...cli.request });
   const preview = hidden(planned);
   const stored = (await flags.list({ project, ...cli.request })).flags;
-  for (const warning of [...(preview.warnings ?? []), ...warningsOf(planned, stored, { wait, isDryRun })]) cli.terminal.warn(warning);
+  const ownWarnings = await warningsOf(planned, stored, { wait, isDryRun });
+  for (const warning of [...(preview.warnings ?? []), ...ownWarnings]) cli.terminal.warn(warning);
   // An application that starts after the preview must not cause deletions that nobody has seen.
   const options = { ...checks, prune: prune && !preview.isPruneSkipped, ifRevision: preview.revision, ...cli.change };
   const write = () => flags.import(project, content, options);
@@ -78,20 +79,22 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
  * lists the killed flags that the import changes, and in a dry run all of them, because an import revives none. Warns of a kill
  * that leaves a feature on.
  */
-function warningsOf(
+async function warningsOf(
   { differences }: FlagImport,
   stored: readonly FlagInfo[],
   { wait, isDryRun }: { readonly wait: boolean | undefined; readonly isDryRun: boolean },
-): string[] {
-  const typeOf = (definition: unknown): string => typeof Object.values(Object(Object(definition).variants))[0];
+): Promise<string[]> {
+  const { typeOfFlag } = await import('@conclave/recipes/operations');
   const changes = new Map(differences.filter(({ kind, action }) => kind === 'flag' && action !== 'kill').map((one) => [one.name, one]));
   const remedy = 'check that the code expects that, or it gets its default';
   const ofChanges = stored.flatMap(({ name, declaredBy }) => {
     const { old, value } = changes.get(name) ?? {};
     const subject = declaredBy === undefined ? `${name} exists` : `${name} is declared by ${declaredBy.join(', ')}`;
     if (value === null) return declaredBy === undefined ? [] : `${subject}, and the import removes it: ${remedy}`;
-    if (typeOf(old) === 'undefined' || typeOf(old) === typeOf(value) || (wait && declaredBy)) return [];
-    return `${subject}, and the import changes its type from ${typeOf(old)} to ${typeOf(value)}: ${remedy}`;
+    const from = typeOfFlag(old);
+    const to = typeOfFlag(value);
+    if (from === undefined || from === to || (wait && declaredBy)) return [];
+    return `${subject}, and the import changes its type from ${from} to ${to}: ${remedy}`;
   });
   const killed = stored.filter(
     ({ name, state }) => state === 'killed' && (changes.has(name) ? changes.get(name)?.value !== null : isDryRun),

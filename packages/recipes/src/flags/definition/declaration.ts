@@ -118,7 +118,17 @@ function remedyFor(name: string, flags: ReadonlyMap<string, DeclaredFlag>): stri
   return meant === undefined ? 'add it to the option defaults' : `did you mean "${meant}"?`;
 }
 
-/** Returns the type of a definition's values; undefined if it has none. */
+/**
+ * Returns the type of a definition's values; undefined if it has none. Exported for the command `conclave`.
+ *
+ * @hidden
+ * @example
+ * ```ts
+ * import { typeOfFlag } from '@conclave/recipes/operations';
+ *
+ * console.log(typeOfFlag({ variants: { on: true, off: false } })); // boolean
+ * ```
+ */
 export function typeOfFlag(flag: unknown): string | undefined {
   const [first] = Object.values(Object(Object(flag).variants));
   return first === undefined ? undefined : typeof first;
