@@ -620,24 +620,19 @@ describe.each([
     expect((await pending).end.code).toBe(14);
   });
 
-  test('delivers the original bytes when the sender changes them afterwards', async () => {
-    let kept: Uint8Array | undefined;
+  test('delivers the original bytes of a small response when the server changes them after sending', async () => {
     const { connection } = await rig({
-      '/t.S/Keep': unary((request, _call, reply) => {
-        kept = request;
+      '/t.S/Wipe': unary((request, _call, reply) => {
         reply.send(request);
         request.fill(0);
       }),
     });
     const request = bytes('original');
-    const answer = call(connection, '/t.S/Keep', '');
-    await answer;
-    const second = await new Promise<Uint8Array | undefined>((resolve) =>
-      connection.unary('/t.S/Keep', request, {}, (_end, response) => resolve(response)),
+    const response = await new Promise<Uint8Array | undefined>((resolve) =>
+      connection.unary('/t.S/Wipe', request, {}, (_end, received) => resolve(received)),
     );
     expect(text(request)).toBe('original');
-    expect(kept).toBeDefined();
-    expect(second).toHaveLength(8);
+    expect(text(response)).toBe('original');
   });
 
   test('completes hundreds of concurrent calls', async () => {
