@@ -158,7 +158,18 @@ export function flagsTable(): string {
   return ['| flag | default | |', '|---|---|---|', ...rows, '| `--version`, `--help` | | |'].join('\n');
 }
 
-/** Returns the table of etcd's other flags in docs/reference/server.md. The reason why one is ignored is left to its warning. */
+/** Headings of the ignored flags in the reference. The first pattern that matches a name decides for its whole group. */
+const ignoredTopics: readonly (readonly [topic: string, names: RegExp])[] = [
+  ['Storage', /wal|snapshot-|backend|mlock|fsync|defrag/],
+  ['Compaction and leases', /compact|lease/],
+  ['Members and sockets', /election-tick|raft|downgrade|version|socket/],
+  ['Logs, profiles and traces', /log|pprof|tracing/],
+  ['The v2 API and the proxy', /v2|--proxy/],
+  ['Discovery', /discovery/],
+  ['Other', /./],
+];
+
+/** Returns a table of the refused flags and a list of the ignored ones, in Markdown. */
 export function unsupportedFlagsTable(): string {
   const namesOf = (group: (typeof unsupportedFlags)[number]): string =>
     rowsOf(group)
@@ -166,13 +177,23 @@ export function unsupportedFlagsTable(): string {
       .join(', ');
   const refused = unsupportedFlags.filter(({ verdict }) => verdict === 'refused');
   const ignored = unsupportedFlags.filter(({ verdict }) => verdict === 'ignored');
+  const topicOf = (group: (typeof unsupportedFlags)[number]): string | undefined =>
+    ignoredTopics.find(([, names]) => names.test(namesOf(group)))?.[0];
+  const listOf = (topic: string): string =>
+    ignored
+      .flatMap((group) => (topicOf(group) === topic ? rowsOf(group) : []))
+      .map(({ flag, alias }) => `\`--${flag}\`${alias === undefined ? '' : '†'}`)
+      .join(', ');
   const gates = [...ignoredGates.keys()].map((name) => `\`${name}\``);
   return [
     '| flag of etcd | effect |',
     '|---|---|',
     ...refused.map((group) => `| ${markdownOf(namesOf(group))} | Refused. ${markdownOf(group.reason)} |`),
-    `| ${markdownOf(ignored.map(namesOf).join(', '))} | Ignored. |`,
-    `| The feature gates ${gates.join(', ')} | Ignored. |`,
+    '',
+    'The following are ignored. A flag with † is also ignored with `experimental-` before its name.',
+    '',
+    ...ignoredTopics.map(([topic]) => `- **${topic}:** ${listOf(topic)}`),
+    `- **Feature gates:** ${gates.join(', ')}`,
   ].join('\n');
 }
 

@@ -9,7 +9,7 @@ test('docs/reference/server.md has the table of all flags', async () => {
   const page = readFileSync(path, 'utf8');
   const written = page
     .replace(/^\| flag \|.*\n(\|.*\n)+/m, () => `${flagsTable()}\n`)
-    .replace(/^\| flag of etcd \|.*\n(\|.*\n)+/m, () => `${unsupportedFlagsTable()}\n`);
+    .replace(/^\| flag of etcd \|[\s\S]*?\n(?=\n## )/m, () => `${unsupportedFlagsTable()}\n`);
   expect(written).toContain(unsupportedFlagsTable());
   expect(written).toContain(flagsTable());
   await expect(written).toMatchFileSnapshot(path);
