@@ -319,7 +319,10 @@ test('the guide has the permissions that the recipes declare', async () => {
   const rows = Object.entries(recipeNeeds).map(([recipe, needsOf]) => {
     const needs = needsOf({ service: 'cart', environments: ['prod'], names: ['cart'] });
     const cell = (wanted: string): string =>
-      needs.flatMap(({ type, scope, key }) => (type === wanted ? [`\`${key}${scope === 'prefix' ? '…' : ''}\``] : [])).join(', ');
+      needs
+        .flatMap(({ type, scope, key }) => (type === wanted ? [`\`${key}${scope === 'prefix' ? '…' : ''}\``] : []))
+        .join(', ')
+        .replaceAll(/`([^`]+)cart(\/…)?`, `\1cart%2F…`/g, '`$1NAME$2`');
     return `| ${recipe} | ${cell('read')} | ${cell('readwrite')} |\n`;
   });
   const path = resolve('docs', 'guides', 'access.md');
