@@ -8,6 +8,16 @@ import { startSecuredEtcd } from './secured-etcd.ts';
 
 const both = ['conclave-server', 'etcd 3.5'];
 const besideEtcd3: Expectation = { servers: ['etcd 3.5'], areIndependent: true, comments: 'are the whole output' };
+/** Code that declares `untilPrinted(line)`, which waits until an example has logged that line. */
+const printedLines = `const printed = new Set<string>();
+  const { log } = console;
+  console.log = (...words: unknown[]) => {
+    log(...words);
+    printed.add(words.map(String).join(' '));
+  };
+  async function untilPrinted(line: string) {
+    while (!printed.has(line)) await new Promise((resolve) => setTimeout(resolve, 20));
+  }`;
 
 /** Expectations by page, in alphabetical order. A page with programs in several languages has one for each language. */
 export const expectations: Readonly<Record<string, Expectation | readonly Expectation[]>> = {
@@ -50,8 +60,10 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   },
 
   'docs/guides/elections.md': {
-    after: `while (!(await client.get('cart/exported')) || !(await leader(client, 'cart/scheduler'))) await sleep(50);
-      await sleep(500);
+    before: printedLines,
+    after: `while (!(await client.get('cart/exported'))) await sleep(50);
+      await untilPrinted('leading');
+      await untilPrinted('undefined'); // the first value of the observer
       process.kill(process.pid, 'SIGTERM');`,
     prints: ['leading\n', 'nobody\n'],
   },
