@@ -154,6 +154,9 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
 
   'docs/guides/sessions.md': {
     servers: both,
+    before: printedLines,
+    // The page does not await its campaign, which must have won before the session is handed over.
+    afterStatement: { 'await candidacy.placed();': "await untilPrinted('elected with the token true');" },
     after: 'await successor.close();',
     prints: ['back: busy\n', 'written true\n', 'elected with the token true', '1 2n\ndropped 1\n'],
   },

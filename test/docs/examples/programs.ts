@@ -8,6 +8,8 @@ export interface ProgramOptions {
   readonly before?: string;
   /** Code that runs after the blocks. It closes whatever the page leaves open. */
   readonly after?: string;
+  /** Code that runs after a statement of the page, by the text of that statement. */
+  readonly afterStatement?: Readonly<Record<string, string>>;
   /** Ends the scope of each later block with that block. Later blocks then see only the names of the first. */
   readonly areIndependent?: boolean;
 }
@@ -36,8 +38,11 @@ function importsConnect(block: string): boolean {
   return /^ *import \{[^}]*\bconnect\b/m.test(block);
 }
 
-function joinBlocks(blocks: readonly string[], { before = '', after = '', areIndependent = false }: ProgramOptions): string {
-  const all = [`${before}\n`, ...blocks];
+function joinBlocks(blocks: readonly string[], options: ProgramOptions): string {
+  const { before = '', after = '', afterStatement = {}, areIndependent = false } = options;
+  const extended = (block: string): string =>
+    Object.entries(afterStatement).reduce((code, [statement, added]) => code.replace(statement, () => `${statement}\n${added}`), block);
+  const all = [`${before}\n`, ...blocks.map(extended)];
   const [prelude, first = '', ...later] = all.map((code) => code.replaceAll(importPattern, ''));
   const scopes = areIndependent
     ? [...later.map((code) => `{\n${code}}`), after]
