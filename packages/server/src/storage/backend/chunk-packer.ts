@@ -1,6 +1,6 @@
 import { type Change, checkKey, type Table, tables } from './backend.ts';
-import { checksumBytes, checksumFlag, deleteFlag, longFlag, rowHeaderBytes } from './lmdb-writer.ts';
 import { filedKeyBytes, isLong } from './long-keys.ts';
+import { checksumBytes, checksumFlag, dataLengthAt, deleteFlag, flagsAt, keyLengthAt, longFlag, rowHeaderBytes } from './row-format.ts';
 
 export interface PackedChange extends Change {
   /** The CRC-32 of the value, if it is known already. */
@@ -8,7 +8,7 @@ export interface PackedChange extends Change {
 }
 
 /**
- * Packs changes into chunks for the writer thread, in the format described in `lmdb-writer.ts`. Each call packs one chunk:
+ * Packs changes into chunks for the writer thread, in the format described in `row-format.ts`. Each call packs one chunk:
  * packing costs about 0.7 µs a row, so a whole commit at once would block the event loop.
  */
 export class ChunkPacker {
@@ -52,8 +52,8 @@ export class ChunkPacker {
     const long = isLong(key);
     const storedKey = long ? this.#file(key) : key;
     bytes[start] = tableNumbers[table];
-    bytes[start + 1] = (value === undefined ? deleteFlag : 0) | (long ? longFlag : checksum === undefined ? 0 : checksumFlag);
-    this.#view.setUint16(start + 2, storedKey.length, true);
+    bytes[start + flagsAt] = (value === undefined ? deleteFlag : 0) | (long ? longFlag : checksum === undefined ? 0 : checksumFlag);
+    this.#view.setUint16(start + keyLengthAt, storedKey.length, true);
     const stored = copy(storedKey, bytes, start + rowHeaderBytes);
     this.#view.setInt32(stored, checksum ?? 0, true);
     let end = stored + checksumBytes;
@@ -62,7 +62,7 @@ export class ChunkPacker {
       end = copy(key, bytes, end + 4);
     }
     if (value !== undefined) end = copy(value, bytes, end);
-    this.#view.setUint32(start + 4, end - stored, true);
+    this.#view.setUint32(start + dataLengthAt, end - stored, true);
     return end;
   }
 }

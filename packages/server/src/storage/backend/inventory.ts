@@ -4,8 +4,8 @@ import { Catalog, contentOf, shortValueBytesMax } from './catalog.ts';
 import type { CatalogRow } from './catalog-run.ts';
 import type { PackedChange } from './chunk-packer.ts';
 import { LmdbFile } from './lmdb-file.ts';
-import { checksumBytes } from './lmdb-writer.ts';
 import { type Digest, filedKey, isFiled, sha256, unfile } from './long-keys.ts';
+import { checksumBytes } from './row-format.ts';
 import { damagedRow, StateCorruptionError } from './state-corruption-error.ts';
 
 /**

@@ -4,8 +4,8 @@ import type { Row, ScanOptions, Table } from './backend.ts';
 import { checksumOf, compareBytes, readInt32 } from './bytes.ts';
 import type { Content } from './catalog-run.ts';
 import type { Inventory } from './inventory.ts';
-import { checksumBytes } from './lmdb-writer.ts';
 import { type Digest, filedKey, filedKeyBytes, isLong, unfile } from './long-keys.ts';
+import { checksumBytes } from './row-format.ts';
 import { damagedRow, StateCorruptionError } from './state-corruption-error.ts';
 
 /** An open LMDB file. */

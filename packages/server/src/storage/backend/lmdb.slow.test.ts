@@ -271,7 +271,7 @@ test('keeps nothing of a commit that fails while its rows are listed for the eng
   const root = { ...table, path, noSubdir: false, maxDbs: tables.length, overlappingSync: false };
   const backlog = new Int32Array(1);
   const workerData: WriterData = { requireFrom: pathToFileURL(join(path, 'program.js')).href, path, root, table, tables, backlog };
-  const worker = new Worker(`(${writerProgram.toString()})()`, { eval: true, workerData });
+  const worker = new Worker(writerProgram(), { eval: true, workerData });
   const exit = new Promise((resolve) => worker.once('exit', resolve));
   const refused = new Promise((resolve) => worker.once('error', resolve).on('message', ({ kind }) => kind === 'failed' && resolve(kind)));
   const rows: Change[] = [...rowsOf(10, 10), { table: 'log', key: key(1), value: key(1) }];

@@ -281,7 +281,7 @@ export class LmdbBackend implements Backend {
     const workerData: WriterData = { requireFrom, path: this.#path, root: this.#options, table: encodings, tables, backlog: this.#backlog };
     // The writer does not inherit the flags of this process, such as loaders and inspectors.
     const options = { eval: true, workerData, execArgv: [], name: 'lmdb-writer', resourceLimits: writerLimits };
-    const writer = new Worker(`(${writerProgram.toString()})()`, options);
+    const writer = new Worker(writerProgram(), options);
     writer.on('message', (reply: WriterReply) => this.#onReply(reply));
     writer.on('error', (cause) => this.#lostWriter(new Error('the LMDB writer failed', { cause })));
     writer.on('exit', () => this.#lostWriter(new Error('the LMDB writer has exited')));
@@ -421,7 +421,7 @@ export const environment: RootDatabaseOptions & Readonly<Record<string, unknown>
   // Number of free pages that a transaction searches. With the default of 50,000, a large and scattered free
   // list costs every commit 0.2-0.4 s.
   maxFreeSpaceToLoad: 10_000,
-  // A transaction begins when all of its rows are listed, never in the middle (`lmdb-writer.ts`).
+  // A transaction begins when all of its rows are listed, never in the middle (`writer-rows.ts`).
   batchStartThreshold: Number.POSITIVE_INFINITY,
 };
 

@@ -3,8 +3,8 @@ import { checksumOf, readInt32, textOf } from './bytes.ts';
 import { contentOf, hashOf } from './catalog.ts';
 import { field, stampFields, sumsKey } from './inventory.ts';
 import type { LmdbFile } from './lmdb-file.ts';
-import { checksumBytes } from './lmdb-writer.ts';
 import { isFiled, unfile } from './long-keys.ts';
+import { checksumBytes } from './row-format.ts';
 
 /** Called with each row whose value matches its checksum. No checksum covers the key. */
 type Visit = (key: Uint8Array, value: Uint8Array) => void;
