@@ -59,6 +59,23 @@ describe.each(['esm', 'cjs'] as const)('a bundle in the format %s', (format) => 
     expect(await runBundled(body, { format, banner, external }, [...external, 'bcryptjs'])).toBe('served\n');
   });
 
+  test.each([false, true])('stores data when it is minified, with keepNames %s', async (keepNames) => {
+    const body = `
+      const { connect } = await import('@conclave/sdk');
+      const key = 'long'.repeat(1000);
+      for (const isFirst of [true, false]) {
+        const server = await (await import('@conclave/server')).startServer({ listen: '127.0.0.1:0', dataDir: 'data' });
+        const client = await connect(server.endpoints[0]);
+        if (isFirst) await client.put(key, 'stored');
+        else console.log((await client.get(key)).value);
+        await client.close();
+        await server.close();
+      }
+      console.log((await import('node:fs')).readFileSync('data/member/state/data.mdb').includes(key));`;
+    const external = ['lmdb', 'fs-native-extensions'];
+    expect(await runBundled(body, { format, banner, external, minify: true, keepNames })).toBe('stored\ntrue\n');
+  });
+
   const metrics = `
     (await import('@conclave/sdk/prom-client')).promMetrics().leaseLost();
     console.log(await (await import('prom-client')).register.metrics());`;
