@@ -87,7 +87,7 @@ export class ViewFollower {
   readonly #probe: QuorumProbe;
   readonly #ignoreProofs: () => void;
 
-  /** Changed only by {@link #enter}. */
+  /** Changed only by {@link #enter}, and never again once it is `closed`. */
   #state: State = { name: 'listing', isOutdated: false };
   /** Undefined while the view is synced. Only {@link #useProofs} clears it. */
   #stale: StaleReason | undefined = 'listing';
@@ -179,13 +179,15 @@ export class ViewFollower {
   }
 
   #listAgain(): void {
+    if (this.#isClosed) return;
     this.#enter({ name: 'listing', isOutdated: false });
     this.#engine.meter?.metrics.viewResynced();
     this.#setStale('compacted');
-    if (!this.#isClosed) this.#list();
+    this.#list();
   }
 
   #list(): void {
+    if (this.#isClosed) return;
     const listing = { name: 'listing' as const, isOutdated: false };
     const askedAt = this.#engine.runtime.boot();
     const take = async (list: PinnedList): Promise<void> => {
