@@ -6,7 +6,8 @@ import { leaveMs, Presence, type PresenceKeys, retryMsOf, waitBriefly, warnOfSta
 const leases = new WeakMap<Namespace, Map<number, SharedLease>>();
 /** Sessions of each client whose leases may carry marks. */
 const lenders = new WeakMap<Namespace, Set<Session>>();
-let tagCount = 0;
+/** Number of marks that each client has created. A count for the whole process would keep a seed from repeating its run. */
+const tagCounts = new WeakMap<Namespace, number>();
 
 /**
  * Lets the marks of a client use the leases of a session, which saves them a lease. The session must never be handed over, and no
@@ -39,7 +40,9 @@ export class LeasedPresence {
   constructor(client: Namespace, keys: PresenceKeys, ttlSeconds: number) {
     this.#client = client;
     this.#ttlSeconds = ttlSeconds;
-    this.#presence = new Presence(client, keys, { tag: `${++tagCount}` });
+    const tag = (tagCounts.get(client) ?? 0) + 1;
+    tagCounts.set(client, tag);
+    this.#presence = new Presence(client, keys, { tag: `${tag}` });
   }
 
   get isRefused(): boolean {
