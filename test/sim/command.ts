@@ -164,6 +164,7 @@ function wantedCrossings(seeds: number, { recipe, isServe, ...reductions }: Plan
   if (recipe === 'mistakes') return ['restored', 'followed advice', 'whole again'];
   if (isServe === true) return seeds < 1_000 ? [] : wantedOfServe;
   if (recipe === 'format-changes') return ['crash with conversion to 1', 'crash with conversion to 2'];
+  if (recipe === 'schedule') return ['scheduled run', 'manual run', 'further attempt', 'pause', 'deploy', 'seed with true clocks'];
   if (recipe !== undefined) return [];
   return ['crash with deferred rows', 'crash with half a batch', 'crash with conversion to 2', 'snapshot with deferred rows'];
 }
@@ -204,7 +205,9 @@ async function many(limits: PlanLimits): Promise<boolean> {
     `${limits.recipe ?? (flags.serve ? 'serve' : 'locks and elections')}, ${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
   );
   if (ofThree.cpuMs > 0) out(`clusters of three: ${speed(ofThree.simulatedMs, ofThree.cpuMs)}`);
-  out(`${flags.serve || limits.recipe === 'liveness' ? 'reached' : 'unfinished work on the index'}: ${crossings}`);
+  out(
+    `${flags.serve || limits.recipe === 'liveness' || limits.recipe === 'schedule' ? 'reached' : 'unfinished work on the index'}: ${crossings}`,
+  );
   const missing = crossings.missing(wantedCrossings(seeds, limits));
   for (const what of missing) out(`invalid: no ${what}`);
   const first = failed.toSorted((a, b) => a.seed - b.seed)[0];

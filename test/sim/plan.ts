@@ -173,6 +173,8 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
       leaseTtlSeconds: random.pick([2, 3, 5]),
     },
   };
+  // The check of schedules goes on for about 20 s after the faults.
+  if (limits.recipe === 'schedule') return { ...plan, operationsPerSecond: 1, faultyMs: limits.faultyMs ?? 25_000 };
   return limits.recipe === 'liveness' ? forLiveness(plan, limits) : plan;
 }
 

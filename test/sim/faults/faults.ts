@@ -143,6 +143,8 @@ export class Faults {
   #stepClock(random: Random): void {
     const machines = [...this.#world.members, ...this.#clients].map(({ machine }) => machine);
     random.pick(machines).stepWall(random.pick([-1, 1]) * random.pick([500, 3_600_000, 86_400_000 * 3]));
+    const errors = this.#clients.map(({ machine }) => Math.abs(machine.asRuntime().wall() - this.#world.time.wall()));
+    this.#world.clockErrorMs = Math.max(this.#world.clockErrorMs, ...errors);
   }
 
   #replace(random: Random): void {

@@ -18,6 +18,8 @@ export interface RecipeCheck {
    * a run, and compaction cannot help. The run then waits that long when the faults end, and again when the clients have stopped.
    */
   readonly outgrowsQuota?: boolean;
+  /** Returns true for an error that the workload makes a process log on purpose. Any other is a finding. */
+  isExpectedError?(message: string): boolean;
   /** Called for each new process of a client. */
   start(process: ClientProcess): Activity;
   /** Called when the faults have ended and the cluster serves, while the processes still work. Has 120 simulated seconds. */

@@ -7,6 +7,7 @@ import { counterCheck, idsCheck } from './counter.ts';
 import { QueueCheck } from './queue.ts';
 import { rateLimitCheck } from './rate-limit.ts';
 import type { RecipeCheck } from './recipe-check.ts';
+import { ScheduleCheck } from './schedule.ts';
 import { ShardsCheck } from './shards.ts';
 import { readWriteCheck, semaphoreCheck, severalNamesCheck } from './turns.ts';
 
@@ -22,6 +23,7 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   'rate-limit': rateLimitCheck,
   shards: (world) => new ShardsCheck(world),
   queue: (world) => new QueueCheck(world),
+  schedule: (world) => new ScheduleCheck(world),
   'late-holders': lateHoldersCheck,
   'format-changes': formatChangesCheck,
   liveness: (world) => new LivenessCheck(world),

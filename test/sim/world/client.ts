@@ -56,7 +56,7 @@ export class SimulatedClient {
       seed: this.#random.below(2 ** 32),
       clockRate: 1 - this.#random.next() * plan.clockSkew,
       quantumMs: 1,
-      log: findings.logOf(this.name, () => false),
+      log: findings.logOf(this.name, (message) => check?.isExpectedError?.(message) === true),
       onTimer: () => trace.note(traced, time.monotonic()),
     });
     // A paused process cannot act on its locks, so holding an expired one is harmless until it resumes.

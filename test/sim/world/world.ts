@@ -1,12 +1,12 @@
 import { VirtualRuntime } from '@conclave/testing';
 import { type LinkState, type Machine, SimulatedCalls, SimulatedPeers } from '@conclave/testing/simulation';
-import { HistoryRecorder } from '@conclave/testkit';
 import { Crossings } from '../../../packages/server/test/index-check.ts';
 import { Findings } from '../checks/findings.ts';
 import { RaftTrace } from '../checks/raft-trace.ts';
 import { type Plan, randomOf } from '../plan.ts';
 import type { Claim } from '../workloads/requests.ts';
 import { Member, peerUrlOf } from './member.ts';
+import { ObservedRecorder } from './observed-recorder.ts';
 import { Trace } from './trace.ts';
 
 /** Members, networks and recorders of one run. */
@@ -15,7 +15,7 @@ export class World {
   readonly time: VirtualRuntime;
   readonly findings: Findings;
   readonly trace: Trace = new Trace();
-  readonly recorder: HistoryRecorder = new HistoryRecorder();
+  readonly recorder: ObservedRecorder = new ObservedRecorder();
   readonly raft: RaftTrace;
   readonly calls: SimulatedCalls;
   readonly peers: SimulatedPeers;
@@ -28,6 +28,8 @@ export class World {
   readonly refused: Set<string> = new Set();
   /** True during the phase with faults. */
   isFaulty = false;
+  /** Largest error that the wall clock of a client has had, in milliseconds. */
+  clockErrorMs = 0;
   /** Highest fencing token of each protected resource. */
   readonly #fences = new Map<string, number>();
   #lastValue = 0;
