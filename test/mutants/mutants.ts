@@ -2,6 +2,7 @@ import { barrierMutants } from './barrier-mutants.ts';
 import { clientMutants } from './client-mutants.ts';
 import { counterMutants } from './counter-mutants.ts';
 import { indexMutants } from './index-mutants.ts';
+import { jobMutants } from './job-mutants.ts';
 import type { Mutant } from './mutant.ts';
 import { queueMutants } from './queue-mutants.ts';
 import { raftMutants } from './raft-mutants.ts';
@@ -22,6 +23,7 @@ export const mutants: readonly Mutant[] = [
   ...rateLimitMutants,
   ...shardsMutants,
   ...queueMutants,
+  ...jobMutants,
   ...serveMutants,
   ...trialMutants,
   ...sdkMutants,
