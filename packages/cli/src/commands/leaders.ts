@@ -42,7 +42,8 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
   name: 'leaders',
   summary: 'Show who leads each election, and the candidates',
   details: [
-    'A candidate of Go is known only by its value. That can also hold for one that runs an older version, or whose role an older version has made. The store records no times, so past changes of a leader cannot be listed: --watch and the screen Leaders of "conclave ui" list those that they see while they run. Each new leader has a higher token. An election without values may be a lock of Go.',
+    'Past leaders are not recorded: --watch and the screen Leaders of "conclave ui" list the changes that they see. Each new leader has a higher token.',
+    'A Go client shows only the value with which it campaigns. So may a process on an older version, or with a role from one. An election without values may be a lock of a Go client.',
   ],
   examples: [
     ['Who leads?', 'conclave leaders'],
