@@ -7,6 +7,7 @@ export const versions = {
   '0.4.0': 'cea464c3',
   '0.5.0': '462a7dc6',
   '0.6.0': '4b73bd7b',
+  '0.7.0': 'c111100e',
 } as const;
 
 export type Version = keyof typeof versions;

@@ -18,7 +18,7 @@ const pin: string = JSON.parse(readFileSync('package.json', 'utf8')).dependencie
 /** Another version of croner than that of any release. */
 const otherPin = '11.1.0';
 /** Commits of 0.6.0 and 0.7.0, whose links point straight to `packages`. Both depend on this version of croner. */
-const old = { commits: [versions['0.6.0'], 'c111100e'], pin: '11.2.1' };
+const old = { commits: [versions['0.6.0'], versions['0.7.0']], pin: '11.2.1' };
 
 /** Package managers, as packages of npm. */
 export const managers: readonly string[] = ['npm@10', 'pnpm@12', 'npm@11', 'npm@12', '@yarnpkg/cli-dist@4'];

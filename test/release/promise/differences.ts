@@ -218,6 +218,7 @@ export const differences: ByVersion<Difference> = {
   '0.4.0': [...ofCopiesIn040, ...ofSlowDisksIn040, ofPlainValues, ofKilledFlag],
   '0.5.0': [ofFailedLeaderIn050, ...ofGuessedRefusalsIn050, ofPlainValues, ofKilledFlag],
   '0.6.0': [ofPlainValues, ofLostClaimIn060, ofKilledFlag, ...ofKilledValues],
+  '0.7.0': [ofKilledFlag, ...ofKilledValues],
 };
 
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */
