@@ -62,6 +62,11 @@ const brief = (message: string): string => {
 
 const all = sampleOf(mutants, 5);
 const named = positionals.length === 0 ? all : mutants.filter(({ name }) => positionals.some((word) => name.includes(word)));
+const unknown = positionals.find((word) => !mutants.some(({ name }) => name.includes(word)));
+if (unknown !== undefined) {
+  out(`No mutant has "${unknown}" in its name. Choose from:\n${mutants.map(({ name }) => `  ${name}`).join('\n')}`);
+  process.exit(2);
+}
 const everywhere = flags.sim === undefined ? undefined : [simulated(Number(flags.sim))];
 const chosen: readonly Hunt[] = named.flatMap((mutant) =>
   (everywhere ?? (flags.sample ? mutant.finders.slice(0, 1) : mutant.finders)).map((finder) => ({ mutant, finder })),
