@@ -44,8 +44,6 @@ export function expanded(name: string, given: unknown, old: FlagDefinition): unk
   }
   if (typeof (rest['description'] ?? '') !== 'string')
     throw invalidArgument(`the description of the flag ${name} must be a text: put it in quotes`);
-  // YAML reads an empty description as null.
-  if (rest['description'] === null) delete rest['description'];
   if (form === 'value') {
     if (!isPlain(options))
       throw invalidArgument(

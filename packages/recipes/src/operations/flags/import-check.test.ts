@@ -111,6 +111,13 @@ test('warns of an unquoted `off` beside a description', async () => {
   expect(warnings).toEqual([expect.stringContaining('line 2: a: the value is read as a text')]);
 });
 
+test.for(['rollout: { percent: 10 }', 'value: true'])('an empty description beside "%s" clears the stored one', async (form) => {
+  const { c, ops, load } = await setUp();
+  await load(`flags:\n  a:\n    ${form}\n    description: Old`);
+  await load(`flags:\n  a:\n    ${form}\n    description:`);
+  expect((await c.run(ops.flags.list())).flags).toMatchObject([{ definition: { description: null } }]);
+});
+
 const full = 'size:\n    state: ENABLED\n    variants: { a: 1 }\n    defaultVariant: a';
 
 test.for([
