@@ -82,15 +82,19 @@ export async function readFlagFile(given: FlagFile<FlagDefinition | ShortFlag> |
   return { text, undeclared, strays: straysIn(flag, others, metadata), contentOver };
 }
 
-/** Leaves out the names of the file's flags, unless the top of the file gives one of them another value. */
+/** Leaves out the names of the file's flags, unless the top of the file gives one of them another value of its type. */
 function straysIn(flags: ReadonlyMap<string, unknown>, top: Readonly<Record<string, unknown>>, metadata: unknown): Strays {
   const entries = [...flags.values()].filter(isObject);
   const namesIn = (parts: readonly unknown[]): string[] =>
     [...new Set(parts.filter(isObject).flatMap(Object.keys))].filter((name) => !flags.has(name));
   const unknown = namesIn(entries.filter((entry) => 'variants' in entry)).filter((field) => !definitionFields.has(field));
-  const contradicted = Object.keys(top).filter((name) => isPlain(top[name]) && isPlain(flags.get(name)) && top[name] !== flags.get(name));
+  // A list is never a flag.
+  const beside = Object.fromEntries(Object.entries(top).filter(([, value]) => !Array.isArray(value)));
+  const contradicts = ([name, value]: [string, unknown]): boolean =>
+    isPlain(value) && typeof value === typeof flags.get(name) && value !== flags.get(name);
+  const contradicted = Object.entries(beside).filter(contradicts);
   const nested = entries.flatMap((entry) => [entry['variants'], entry['metadata'], Object(entry['rollout']).when].flat());
-  return { ignored: [...namesIn([top]), ...contradicted, ...unknown], nested: namesIn([metadata, ...nested]) };
+  return { ignored: [...namesIn([beside]), ...contradicted.map(([name]) => name), ...unknown], nested: namesIn([metadata, ...nested]) };
 }
 
 /** Returns a killed flag for a file. Every reader finds it disabled, and an import restores its state and its kill switch. */

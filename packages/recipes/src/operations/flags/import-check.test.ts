@@ -142,6 +142,8 @@ test.for([
   'size: &size 2\nflags:\n  size: *size',
   'size: &size 3\nflags:\n  size: { value: 2, description: Was 3 }',
   `flags:\n  ${full}\n    owner: shop`,
+  'size: large\nflags:\n  size: 2',
+  'payments: &payments [ada, bob]\nflags:\n  size: 2',
 ])('prunes a declared flag although %j has other fields', async (text) => {
   const { load, declare, names } = await setUp();
   await declare('cart', { payments: true, size: 1 });
