@@ -5,7 +5,7 @@
 //   npm run bench -- crossings                                         network crossings that recipes wait for, also on etcd; checks the floors
 //   npm run bench -- keys [--before COMMIT]                            random keys beside the newest etcd; checks the floors. See keys/main.ts
 //   npm run bench -- fleet [--before COMMIT] [--clients 500]           a fleet of SDK clients beside the newest etcd; checks the floors. See fleet/main.ts
-//   npm run bench -- connections [--clients 10000]                     light clients that repeat what an SDK client sent. See fleet/main.ts
+//   npm run bench -- connections [--clients 4000]                      light clients that repeat what an SDK client sent. See fleet/main.ts
 //   npm run bench -- production [--rounds 5] [--before COMMIT]         recipes on three members with TLS and a role, beside etcd; checks the floors
 //   npm run bench -- failover [--rounds 9] [--fault disk] [--jobs 2]   locks and flags beside a sick member, also on etcd; checks the floors
 //   npm run bench -- overload [--rounds 3]                             recovery of three members that were starved of CPU, also on etcd; checks the floor

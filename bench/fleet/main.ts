@@ -14,8 +14,9 @@
 //   --node-flags='--cpu-prof --cpu-prof-dir=/tmp/profiles'    Node's flags for this checkout's members; a killed one writes no profile
 //   --worker-flags=…              the same for the processes of the clients
 //
-// `npm run bench -- connections` records one real client, and lets 10,000 light ones repeat its messages. It has the same options,
+// `npm run bench -- connections` records one real client, and lets 4,000 light ones repeat its messages. It has the same options,
 // and the phases rest, setting and leader. By default it measures only ours, with --bcrypt-cost 4 --limit 240.
+// 10,000 clients do not come up on two cores that they share with the members.
 //
 //   --connections 1               connections of each light client, up to 3
 import { readFileSync } from 'node:fs';
@@ -86,7 +87,7 @@ export function benchFleet(options: Options): Promise<unknown> {
 }
 
 export function benchConnections(given: Options): Promise<unknown> {
-  const options = { subjects: 'ours', clients: '10000', limit: '240', 'bcrypt-cost': String(cheapestBcryptCost), ...given };
+  const options = { subjects: 'ours', clients: '4000', limit: '240', 'bcrypt-cost': String(cheapestBcryptCost), ...given };
   const plan = planOf(options, ['rest', 'setting', 'leader']);
   const connections = Math.min(3, positive(options, 'connections', 1));
   const files = Number(/Max open files\s+(\d+)/.exec(readFileSync('/proc/self/limits', 'utf8'))?.[1] ?? Number.POSITIVE_INFINITY);
