@@ -9,8 +9,8 @@ test.for([
   { view: 'almost too far', probeMs: 1_199, tripMs: 10, ageMs: 0, isFar: true, asksAhead: true, periodMs: 120 },
   { view: 'too far to be synced', probeMs: 1_200, tripMs: 10, ageMs: 0, isFar: false, asksAhead: false, periodMs: 400 },
   { view: 'far, and stale for long', probeMs: 450, tripMs: 450, ageMs: 3_600, isFar: false, asksAhead: false, periodMs: 400 },
-])('a view that is $view ticks every $periodMs ms', ({ view: _, probeMs, tripMs, ageMs, ...pace }) => {
-  expect(viewPace({ staleAfterMs: 1_200, probeMs, tripMs, ageMs })).toEqual(pace);
+])('a view that is $view ticks every $periodMs ms', ({ probeMs, tripMs, ageMs, isFar, asksAhead, periodMs }) => {
+  expect(viewPace({ staleAfterMs: 1_200, probeMs, tripMs, ageMs })).toEqual({ isFar, asksAhead, periodMs });
 });
 
 test('a view sends no additional probes to a store that takes 1.5 s for one', () => {
