@@ -23,7 +23,7 @@ import { Worker } from './worker.ts';
 
 /** Maximum time between two checks of the clock, because clocks can be changed and machines can be suspended. */
 const checkMs = 60_000;
-/** Time without an event after which the keys are read, in case a watch is behind. A job of every minute must cause no reads. */
+/** Time without an event after which the keys are read, in case a watch is behind. A job that runs every minute never reaches it. */
 const silenceMs = 62_000;
 /** Time for which the start waits for the store. If it has not answered by then, the schedule starts in the background. */
 const startMs = 2_000;
@@ -44,7 +44,7 @@ interface Wait {
   cancel(): void;
 }
 
-/** A process is `working` while it tries or holds the lock. It keeps its wait meanwhile, so that a failed try does not cost a second one. */
+/** A process is `working` while it tries or holds the lock. It keeps its wait meanwhile, so that it need not wait again after a failure. */
 type Activity =
   | { readonly name: 'idle'; readonly wait?: undefined }
   | { readonly name: 'waiting'; readonly wait: Wait }
