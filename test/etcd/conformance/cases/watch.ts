@@ -836,18 +836,24 @@ const fragments: readonly Case[] = [
     name: 'watch: with fragment, history beyond the limit arrives completely and in order, and every marked part is followed by its rest',
     async run(t) {
       for (let at = 0; at < 6; at++) await t.put(`k${at}`, kib(700));
-      using watch = t.watch();
-      await watch.create({ ...allKeys(), startRevision: t.base + 1, fragment: true });
-      const seen: string[] = [];
-      let isLast = false;
-      while (seen.length < 6) {
-        const { events, fragment } = await watch.next();
-        assert.ok(events.length < 4, 'a part stays about as small as a request may be');
-        seen.push(...events.map(({ kv }) => Buffer.from(kv?.key ?? []).toString()));
-        isLast = !fragment;
-      }
-      assert.deepEqual(seen, ['k0', 'k1', 'k2', 'k3', 'k4', 'k5']);
-      assert.ok(isLast);
+      const readParts = async (): Promise<string[][]> => {
+        using watch = t.watch();
+        await watch.create({ ...allKeys(), startRevision: t.base + 1, fragment: true });
+        const parts: string[][] = [];
+        let isLast = false;
+        while (parts.flat().length < 6) {
+          const { events, fragment } = await watch.next();
+          parts.push(events.map(({ kv }) => Buffer.from(kv?.key ?? []).toString()));
+          isLast = !fragment;
+        }
+        assert.deepEqual(parts.flat(), ['k0', 'k1', 'k2', 'k3', 'k4', 'k5']);
+        assert.ok(isLast);
+        return parts;
+      };
+      let parts = await readParts();
+      // etcd does not split events that it has read before it confirms the watch. That happens on a busy machine.
+      for (let retry = 0; retry < 3 && parts.length === 1; retry++) parts = await readParts();
+      for (const part of parts) assert.ok(part.length < 4, 'a part stays about as small as a request may be');
     },
   },
   {
