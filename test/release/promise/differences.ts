@@ -221,6 +221,9 @@ export const differences: ByVersion<Difference> = {
   '0.7.0': [ofKilledFlag, ...ofKilledValues],
 };
 
+/** Expects a snapshot, but a leader whose database commits late still has the entries, and sends those. Today's test waits for the commit. */
+const awaitingSnapshot = 'a member that lags too far receives a snapshot, writes it to disk';
+
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */
 const racing: ByVersion<string> = {
   '0.2.0': [
@@ -231,7 +234,13 @@ const racing: ByVersion<string> = {
     // Expect a quick etcd 3.4, which cannot tell when its history has ended.
     'on etcd 3\\.4.*shows the history across deletions',
     'on etcd 3\\.4.*does not bring back a key whose lease has ended',
+    awaitingSnapshot,
   ],
+  '0.3.0': [awaitingSnapshot],
+  '0.4.0': [awaitingSnapshot],
+  '0.5.0': [awaitingSnapshot],
+  '0.6.0': [awaitingSnapshot],
+  '0.7.0': [awaitingSnapshot],
 };
 
 const waitingForExpiry = [

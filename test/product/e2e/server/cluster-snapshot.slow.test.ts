@@ -28,7 +28,12 @@ test('a member that lags too far receives a snapshot, writes it to disk, and cou
   for (let i = 0; i < 60; i++) await others.put(`key${i % 20}`, `${i} `.padEnd(60_000, 'v'));
   await others.delete('before');
   const { revision } = await others.put('last', 'one');
-  await others.compact(revision - 10n);
+  // A member drops entries only when it applies one, and only those that its database holds. Any member may lead by now.
+  for (const [at, { name }] of cluster.members.filter((member) => member.name !== lagging).entries()) {
+    await using one = await client(cluster, [name]);
+    await one.compact(revision - 11n + BigInt(at), { physical: true });
+  }
+  await others.put('last', 'one');
   await cluster.start(lagging);
   await eventually('the member receives a snapshot', () => messages.includes('receiving a snapshot'));
   await using back = await client(cluster, [lagging]);
