@@ -55,22 +55,25 @@ export class Context implements Disposable {
   readonly client: RawClient;
   /** Revision of the store at the start of the case. */
   readonly base: number;
+  /** False for a real etcd. */
+  readonly isOurs: boolean;
   readonly #opened: RawClient[] = [];
 
-  private constructor(server: StartedTarget, client: RawClient, base: number) {
+  private constructor(server: StartedTarget, isOurs: boolean, client: RawClient, base: number) {
     this.server = server;
+    this.isOurs = isOurs;
     this.client = client;
     this.base = base;
   }
 
   /** Deletes all keys and leases, and uses the resulting revision as the base. */
-  static async begin(server: StartedTarget): Promise<Context> {
+  static async begin(server: StartedTarget, isOurs: boolean): Promise<Context> {
     const client = new RawClient(server.connect());
     const { leases } = good(await client.unary(methods.leaseLeases, {}));
     for (const { id } of leases) await client.unary(methods.leaseRevoke, { id });
     let { header, count } = good(await client.unary(methods.range, { ...allKeys(), countOnly: true }));
     if (count > 0) ({ header } = good(await client.unary(methods.deleteRange, allKeys())));
-    return new Context(server, client, header?.revision ?? 0);
+    return new Context(server, isOurs, client, header?.revision ?? 0);
   }
 
   /** Opens another connection to the same server. Closed after the case. */

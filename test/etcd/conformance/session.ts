@@ -50,7 +50,7 @@ export class Session implements AsyncDisposable {
   async #runOn(one: Case): Promise<void> {
     if (one.fresh === true) {
       await using server = await this.#target.start(one.settings ?? {});
-      await runOne(one, server);
+      await runOne(one, server, this.#target.isOurs);
     } else {
       await this.#runOnShared(one);
     }
@@ -61,7 +61,7 @@ export class Session implements AsyncDisposable {
     const settings = one.settings ?? {};
     const server = await this.#serverWith(settings);
     try {
-      await runOne(one, server);
+      await runOne(one, server, this.#target.isOurs);
     } catch (error) {
       this.#shared.delete(JSON.stringify(settings));
       await server[Symbol.asyncDispose]();
@@ -80,8 +80,8 @@ export class Session implements AsyncDisposable {
   }
 }
 
-async function runOne(one: Case, server: StartedTarget): Promise<void> {
-  using context = await Context.begin(server);
+async function runOne(one: Case, server: StartedTarget, isOurs: boolean): Promise<void> {
+  using context = await Context.begin(server, isOurs);
   let timer: NodeJS.Timeout | undefined;
   const late = new Promise<never>((_resolve, reject) => {
     timer = setTimeout(() => reject(new Error(`the case took more than ${caseWithinMs} ms`)), caseWithinMs);

@@ -852,7 +852,7 @@ const fragments: readonly Case[] = [
       };
       let parts = await readParts();
       // etcd does not split events that it has read before it confirms the watch. That happens on a busy machine.
-      for (let retry = 0; retry < 3 && parts.length === 1; retry++) parts = await readParts();
+      for (let retry = 0; !t.isOurs && retry < 3 && parts.length === 1; retry++) parts = await readParts();
       for (const part of parts) assert.ok(part.length < 4, 'a part stays about as small as a request may be');
     },
   },
