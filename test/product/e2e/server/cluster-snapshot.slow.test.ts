@@ -33,14 +33,14 @@ test('a member that lags too far receives a snapshot, writes it to disk, and cou
     await using one = await client(cluster, [name]);
     await one.compact(revision - 11n + BigInt(at), { physical: true });
   }
-  await others.put('last', 'one');
+  await others.put('last', 'two');
   await cluster.start(lagging);
   await eventually('the member receives a snapshot', () => messages.includes('receiving a snapshot'));
   await using back = await client(cluster, [lagging]);
-  expect((await back.get('last'))?.value).toBe('one');
+  expect((await back.get('last'))?.value).toBe('two');
   expect(await back.get('before')).toBeUndefined();
   expect((await back.get('key7'))?.value).toBe('47 '.padEnd(60_000, 'v'));
-  await expect(back.get('key7', { revision: revision - 20n })).rejects.toThrow('compacted');
+  await expect(back.get('key7', { revision: revision - 11n })).rejects.toThrow('compacted');
   expect(readdirSync(join(dir.path, lagging, 'member', 'snap'))).toEqual([]);
   // Without one of the other members, a write needs this one.
   await cluster.stop(cluster.members.find(({ name }) => name !== lagging && name !== leader.name)!.name);
