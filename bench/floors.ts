@@ -1,10 +1,6 @@
 // Times and rates depend on the machine, so a benchmark fails only on a count, or on a ratio from the same run. Even a ratio of rates
 // to a peer depends on it. So those benchmarks also measure the last release, and fail only if this tree is over a fifth behind it.
-import { versions } from '../test/release/versions.ts';
 import { medianRatio, spread } from './figures.ts';
-
-/** Commit that runs beside this tree, unless `--before` names another. */
-export const lastRelease: string = Object.values(versions).at(-1)!;
 
 /** Share of the release's speed that this tree must keep. The medians of two runs of one tree differ by up to a fifth. */
 export const keptShare = 0.8;

@@ -1,7 +1,8 @@
 import { join, resolve } from 'node:path';
 import { type EtcdLine, launchEtcd, launchServer } from '@conclave/testkit';
+import { lastRelease } from '../test/release/versions.ts';
 import { cpuOf, median, medianRatio } from './figures.ts';
-import { judge, lastRelease } from './floors.ts';
+import { judge } from './floors.ts';
 import { earlierTree } from './keys/subjects.ts';
 import type { LockOrder, LockOutcome, LockWay } from './lock-load.ts';
 import { forkLoad, launchRedis, launchServerOf, perform } from './peers.ts';

@@ -173,11 +173,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       shards: 3,
       args: [vitest, 'run', '-t', 'etcd(ctl)? 3\\.\\d', '--exclude', 'test/etcd/conformance/**'],
     },
-    {
-      name: 'promise',
-      args: [...onSources, 'test/release/promise/main.ts'],
-      whole: [...onSources, 'test/release/promise/main.ts', '--whole'],
-    },
+    { name: 'promise', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/release/promise/'] },
     // The emulated tour misses its deadlines beside another part.
     { name: 'arm', args: proofs, paths: ['test/release/machines/arm.proof.ts'], installs: true, isLong: true },
   ],

@@ -3,9 +3,6 @@ import { setTimeout as pause } from 'node:timers/promises';
 import { aroundAll, expect } from 'vitest';
 import { Engine } from '../packages/sdk/src/connection/engine.ts';
 
-/** Set by the promise proof, because nobody can correct the tests of a release. */
-const isTolerated = process.env['CONCLAVE_LEFTOVERS'] === 'tolerated';
-
 /** The references are weak, because a long simulation opens tens of thousands of clients. One that was collected cannot act. */
 const opened: { readonly engine: WeakRef<Engine>; readonly log: WeakRef<object> }[] = [];
 /** Holds the error to report for each client, with the stack of its `connect`. */
@@ -35,7 +32,7 @@ aroundAll(async (runFile) => {
   Engine.prototype.warnOfOutages = warnOfOutages;
   // Even a closed client warns of a function that never ends, 30 s later.
   for (const { log } of opened) Object.assign(log.deref() ?? {}, { warn() {}, error() {} });
-  const left = isTolerated ? [] : await runningClients();
+  const left = await runningClients();
   const errors = left.map((engine) => errorOf.get(engine));
   opened.length = 0;
   for (const engine of left) engine.close();

@@ -1,5 +1,5 @@
 /** Reads the options that the benchmarks `keys` and `fleet` share. A wrong value ends the process. */
-import { lastRelease } from '../floors.ts';
+import { lastRelease } from '../../test/release/versions.ts';
 import { earlierSubject, etcdSubject, ourSubject, type Subject } from './subjects.ts';
 
 type Options = Readonly<Partial<Record<string, string>>>;

@@ -1,3 +1,5 @@
+import { sampleOf } from '../../packages/testkit/src/proof-size.ts';
+
 /** Commit of each released version, oldest first. The proofs build these commits from the history. */
 export const versions = {
   '0.0.0': '25cf86d',
@@ -8,17 +10,20 @@ export const versions = {
   '0.5.0': '462a7dc6',
   '0.6.0': '4b73bd7b',
   '0.7.0': 'c111100e',
+  '0.8.0': '0d68e4ef',
 } as const;
 
 export type Version = keyof typeof versions;
 
-/** Returns a version and all later ones, oldest first. */
-export function versionsSince(first: Version): Version[] {
-  const all = Object.keys(versions) as Version[];
-  return all.slice(all.indexOf(first));
-}
+/** Commit of the latest version. */
+export const lastRelease: string = Object.values(versions).at(-1)!;
 
 /** Returns the commits of a version and of all later ones, oldest first. */
 export function commitsSince(first: Version): string[] {
-  return versionsSince(first).map((version) => versions[version]);
+  return Object.values(versions).slice(Object.keys(versions).indexOf(first));
+}
+
+/** Like {@link commitsSince}, but a sample takes only three earlier releases before the last, so that a release adds no time to CI. */
+export function sampleOfCommitsSince(first: Version): string[] {
+  return [...sampleOf(commitsSince(first).slice(0, -1), 3), lastRelease];
 }

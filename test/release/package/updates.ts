@@ -6,7 +6,7 @@ import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
 import { join, resolve } from 'node:path';
 import { BlockChecklist, readBlocks, sampleOf } from '@conclave/testkit';
-import { versions } from '../versions.ts';
+import { commitsSince } from '../versions.ts';
 import { checkFirstMinutes } from './first-minutes.ts';
 import { run } from './program.ts';
 import { checkUnit, projectFor } from './project.ts';
@@ -17,8 +17,8 @@ const checkout = resolve('.');
 const pin: string = JSON.parse(readFileSync('package.json', 'utf8')).dependencies.croner;
 /** Another version of croner than that of any release. */
 const otherPin = '11.1.0';
-/** Commits of 0.6.0 and 0.7.0, whose links point straight to `packages`. Both depend on this version of croner. */
-const old = { commits: [versions['0.6.0'], versions['0.7.0']], pin: '11.2.1' };
+/** Releases to update from. The links of 0.6.0 and 0.7.0 point straight to `packages`. */
+const releases = commitsSince('0.6.0');
 
 /** Package managers, as packages of npm. */
 export const managers: readonly string[] = ['npm@10', 'pnpm@12', 'npm@11', 'npm@12', '@yarnpkg/cli-dist@4'];
@@ -139,12 +139,12 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
 
   if (manager === 'npm') {
     const rollback = new BlockChecklist(readBlocks(guide, ['sh'])).below('Updating');
-    for (const [round, commit] of sampleOf(old.commits, 1).entries()) {
+    for (const [round, commit] of sampleOf(releases, 1).entries()) {
       await step(
         `${round === 0 ? 'install' : 'roll back to'} ${commit}`,
         round === 0 ? install : rollback,
         await sources.release(commit),
-        old.pin,
+        JSON.parse(await run('git', ['show', `${commit}:package.json`])).dependencies.croner,
       );
       await step(`update from ${commit}`, update, sources.present, pin);
     }

@@ -5,7 +5,7 @@ import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchServer, ScratchDir } from '@conclave/testkit';
 import { expect, test } from 'vitest';
-import { commitsSince, versions } from '../versions.ts';
+import { sampleOfCommitsSince, versions } from '../versions.ts';
 import { loadRecipes, recipeReleases } from './release.ts';
 
 test.for(recipeReleases)('processes of %s and of today read the flags, records and caches of each other', async (commit, { skip }) => {
@@ -79,7 +79,7 @@ test('processes of 0.2.0 read a flag with a description without a warning, and k
   expect(warnings).toEqual([]);
 });
 
-test.for(commitsSince('0.4.0'))('the operations of %s and of today read the reports of flags of both', async (commit, { skip }) => {
+test.for(sampleOfCommitsSince('0.4.0'))('the operations of %s and of today read the reports of flags of both', async (commit, { skip }) => {
   const more = "export { operations } from '@conclave/recipes/operations';";
   const earlier = (await loadRecipes<{ operations: typeof operations }>(commit, more)) ?? skip(`the checkout lacks ${commit}`);
   await using server = await launchServer();

@@ -7,7 +7,7 @@ import { type Finding, operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';
 import { test } from 'vitest';
-import { commitsSince } from '../versions.ts';
+import { sampleOfCommitsSince } from '../versions.ts';
 import { buildRecipes } from './release.ts';
 
 const patienceMs = 120_000;
@@ -50,7 +50,7 @@ type Release = 'old' | 'new';
 
 const title = 'processes of %s and of today run no time twice, hold a lock one at a time, find each other, and give no finding';
 
-test.concurrent.for(commitsSince('0.2.0'))(title, async (commit, { skip, expect, onTestFinished }) => {
+test.concurrent.for(sampleOfCommitsSince('0.2.0'))(title, async (commit, { skip, expect, onTestFinished }) => {
   const dir = dirname((await buildRecipes(commit, moreExports)) ?? skip(`the checkout lacks ${commit}`));
   const program = join(dir, 'member.mjs');
   writeFileSync(program, member);

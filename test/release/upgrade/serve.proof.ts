@@ -9,10 +9,10 @@ import { generateIdentity, identityToRecipient } from 'age-encryption';
 import { expect, test } from 'vitest';
 import { z } from 'zod';
 import { command, commandOf } from '../../faults/serve/command.ts';
-import { commitsSince, versions } from '../versions.ts';
+import { sampleOfCommitsSince, versions } from '../versions.ts';
 import { buildCommand } from './release.ts';
 
-const commits = commitsSince('0.3.0');
+const commits = sampleOfCommitsSince('0.3.0');
 const patienceMs = 120_000;
 
 /** Uses today's recipes with the URL of a service, and returns a fencing token. */
@@ -97,7 +97,7 @@ test.for(commits)(
   },
 );
 
-test.for(commitsSince('0.4.0'))('%s and today restore the encrypted backups of each other', async (commit, { skip }) => {
+test.for(sampleOfCommitsSince('0.4.0'))('%s and today restore the encrypted backups of each other', async (commit, { skip }) => {
   const earlier = (await buildCommand(commit)) ?? skip(`the checkout lacks ${commit}`);
   using dir = new ScratchDir('serve-upgrade');
   const backupDir = join(dir.path, 'backups');
