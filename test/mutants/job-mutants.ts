@@ -22,7 +22,7 @@ export const jobMutants: readonly Mutant[] = [
     edits: [
       {
         file: `${folder}/call-body.ts`,
-        find: 'await body(withSignal(held, signal))',
+        find: 'await held.resultOf(body(withSignal(held, signal)))',
         replace:
           "await Promise.race([body(withSignal(held, signal)), new Promise((resolve) => signal.addEventListener('abort', resolve))])",
       },

@@ -8,6 +8,7 @@ import {
   type Flags,
   type Leadership,
   type LeadOptions,
+  type Lock,
   type LockBody,
   type LockName,
   type LockOptions,
@@ -21,8 +22,8 @@ import {
   schedule,
 } from '@conclave/recipes';
 import type { RateLimit, RateLimitOptions, WorkQueue, WorkQueueOptions } from '@conclave/recipes/kit';
-import type { Client, ClientState, JsonValue } from '@conclave/sdk';
-import { warnIfObservable } from '@conclave/sdk/internal';
+import type { BodyResult, Client, ClientState, JsonValue, TypedBody } from '@conclave/sdk';
+import { notGenerator } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 import { FailedStart } from './failed-start.ts';
 import type { LifeCycle } from './life-cycle.ts';
@@ -143,6 +144,8 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
   }
 
   /** Runs `body` under a lock, as `lock` of the recipes does. */
+  lock<Returned>(name: LockName, body: TypedBody<Lock, Returned>, options?: LockOptions): Promise<BodyResult<Returned>>;
+  lock<Result>(name: LockName, body: LockBody<Result>, options?: LockOptions): Promise<Result>;
   lock<Result>(name: LockName, body: LockBody<Result>, options: LockOptions = {}): Promise<Result> {
     // JavaScript callers may pass the options first, as the recipe allows.
     if (typeof options === 'function' && typeof body !== 'function') return this.lock(name, options as LockBody<Result>, body);
@@ -192,6 +195,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
   lead(name: string, body: (leadership: Leadership) => unknown, options: Omit<LeadOptions, 'signal' | 'fixed'> = {}): void {
     if (typeof name !== 'string' || name === '' || typeof body !== 'function')
       throw invalidArgument('lead needs the name of an election, and then the function to run');
+    notGenerator(body);
     const health = options?.health ?? undefined;
     if (health !== undefined && typeof (typeof health === 'object' ? health.check : health) !== 'function')
       throw invalidArgument(`the health check of the election "${name}" must be a function, which looks at the leader's work`);
@@ -295,7 +299,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
       else one.addEventListener('abort', () => stop.abort(), { signal: stop.signal });
     const { signal } = stop;
     const term = async (leadership: Leadership): Promise<void> => {
-      warnIfObservable(client.runtime.log, `the leader's work for "${name}"`, await body(leadership));
+      await leadership.resultOf(body(leadership));
       if (!leadership.signal.aborted) await once(leadership.signal, 'abort');
     };
     const warn = (err: unknown, predicate: string): void =>

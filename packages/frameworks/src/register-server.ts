@@ -1,7 +1,7 @@
 import { Server } from 'node:net';
 import type { Registration } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
-import { waitUntil, warnIfObservable } from '@conclave/sdk/internal';
+import { resultOf, waitUntil } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 import { LifeCycle, type ServerRegistration, type ShutdownOptions } from './life-cycle.ts';
 import type { NodeServer } from './requests.ts';
@@ -60,7 +60,7 @@ export async function registerServer(
   const close = (): Promise<void> => {
     closed ??= life
       .drain()
-      .then(async () => void warnIfObservable(client.runtime.log, `onClose of the service ${service}`, await onClose?.()))
+      .then(async () => void (await resultOf(await onClose?.(), () => [client.context.closed])))
       .finally(() => life.close());
     return closed;
   };

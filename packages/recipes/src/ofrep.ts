@@ -2,6 +2,7 @@
 
 import { createHash } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
+import { verdictOf } from '@conclave/sdk/internal';
 import { invalidArgument } from './core/errors.ts';
 import { isObject, parseJson } from './core/json-text.ts';
 import { aFunction, OptionTable, rule } from './core/options.ts';
@@ -149,13 +150,13 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
     });
   }
   try {
-    const context = options.context === undefined ? given : await options.context(given, call.request);
+    const context = options.context === undefined ? given : await verdictOf(await options.context(given, call.request), () => []);
     if (!isObject(context)) return json(401, { errorDetails: 'the caller is not signed in' });
     // An empty list would switch every flag to its default value.
     if (!flags.isLoaded) return json(503, { key, errorCode: 'GENERAL', errorDetails: 'the flags are not loaded yet' });
     const wanted = new Set<string>();
     for (const name of key === undefined ? flags.versions.keys() : [key])
-      if (options.include === undefined || (await options.include(name))) wanted.add(name);
+      if (options.include === undefined || (await verdictOf(await options.include(name), () => []))) wanted.add(name);
     const results = flags.evaluateAll(context, (name) => wanted.has(name));
     if (key !== undefined) {
       const details = results.get(key);

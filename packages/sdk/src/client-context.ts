@@ -74,6 +74,8 @@ export interface ClientContext {
   readonly metrics: Metrics | undefined;
   /** Default timeout of a call, in milliseconds. Missing up to version 0.5.0. */
   readonly deadlineMs?: number;
+  /** Aborted once the client has closed. */
+  readonly closed: AbortSignal;
   /** Starts a span. Undefined unless the client has the middleware `spans`. */
   readonly startSpan: StartSpan | undefined;
   /**
@@ -140,6 +142,9 @@ export function contextOf(
     identity,
     get username() {
       return engine.username;
+    },
+    get closed() {
+      return engine.closed;
     },
     get isRecovering() {
       return engine.balancer.reconnect.isHoldingBack;

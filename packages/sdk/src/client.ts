@@ -37,6 +37,7 @@ import { LeaseClient, LeaseRegistry } from './lease/lease-client.ts';
 import { MarkerLeases } from './lease/marker-leases.ts';
 import { ShutdownHooks } from './lease/shutdown-hooks.ts';
 import type { Namespace } from './namespace.ts';
+import type { BodyResult, TypedBody } from './rx/body.ts';
 import type { Feed, FeedSink, FeedSource } from './rx/feed.ts';
 import { feed, watchFeed } from './rx/ring.ts';
 import type { Watch } from './rx/watch.ts';
@@ -147,6 +148,8 @@ class NamespaceView implements Namespace {
     return new Txn<readonly [], readonly []>(this.#core, this.#prefix, { comparisons: [], success: [], failure: [] });
   }
 
+  stm<Returned>(body: TypedBody<StmTransaction, Returned>, options?: StmOptions): Promise<BodyResult<Returned>>;
+  stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
     stmOptions.warn(options);
     return runStm(this.#core, this.#prefix, body, options ?? {});

@@ -71,8 +71,6 @@ export {
   /** @deprecated Meant for Conclave's own packages. */
   waitUntil,
   /** @deprecated Meant for Conclave's own packages. */
-  warnIfObservable,
-  /** @deprecated Meant for Conclave's own packages. */
   warnIfStuck,
   /** @deprecated Meant for Conclave's own packages. */
   withCaller,
@@ -123,6 +121,7 @@ export type { ClientGauges, JobResult, Metrics } from './metrics/metrics.ts';
 export type { Namespace } from './namespace.ts';
 export type { Policy } from './policy/policy-call.ts';
 export { type PolicyView, withPolicy } from './policy/policy-view.ts';
+export type { BodyResult, Eventual, TypedBody } from './rx/body.ts';
 export type { Feed, FeedHost, FeedSink, FeedSource } from './rx/feed.ts';
 export type { LiveValueRules } from './rx/live-value.ts';
 export type { Watch } from './rx/watch.ts';

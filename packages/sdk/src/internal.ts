@@ -16,11 +16,11 @@ export {
 export { decodeText, isLoopback, textEncodingOf, withoutPasswords } from '@conclave/wire/internal/text';
 export { withCaller } from './errors/with-caller.ts';
 export { PolicyView } from './policy/policy-view.ts';
+export { notGenerator, resultOf, verdictOf } from './rx/body.ts';
 export { LiveValue } from './rx/live-value.ts';
 export { checkJson } from './space/json-loss.ts';
 export { onAbort } from './timing/abort.ts';
 export { Backoff } from './timing/backoff.ts';
 export { Gate } from './timing/gate.ts';
 export { pause, waitUntil } from './timing/wait-until.ts';
-export { warnIfObservable } from './warn-if-observable.ts';
 export { warnIfStuck } from './warn-if-stuck.ts';

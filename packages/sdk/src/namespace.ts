@@ -13,6 +13,7 @@ import type { StmTransaction } from './kv/stm-transaction.ts';
 import type { Integer, Key, Value } from './kv/text.ts';
 import type { Txn } from './kv/txn.ts';
 import type { LeaseClient } from './lease/lease-client.ts';
+import type { BodyResult, TypedBody } from './rx/body.ts';
 import type { Feed, FeedSink, FeedSource } from './rx/feed.ts';
 import type { Watch } from './rx/watch.ts';
 import type { SessionOptions } from './session/open-session.ts';
@@ -140,6 +141,7 @@ export interface Namespace {
    * });
    * ```
    */
+  stm<Returned>(body: TypedBody<StmTransaction, Returned>, options?: StmOptions): Promise<BodyResult<Returned>>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T>;
 
   /**

@@ -299,6 +299,23 @@ pattern('a leader with a health check goes on writing', async (page) => {
   for (const name of ['cart/scheduler', 'cart/exporter']) await expectFree(page, name);
 });
 
+pattern("a leader's pipe waits for its running work, and ends at the shutdown", async (page) => {
+  const counts = { begun: 0, ended: 0 };
+  const sendMails = async (): Promise<void> => {
+    counts.begun++;
+    await page.sleep(1_500);
+    counts.ended++;
+  };
+  page.arm();
+  await page.run(guide('concepts'), 'exhaustMap', { given: { sendMails, connect: () => page.client }, until: 'setTimeout' });
+  await page.sleep(recoveryMs);
+  if (!page.isShutDown) expect(counts.begun).toBeGreaterThan(0);
+  await page.client.drain({ timeoutMs: 5_000 }).catch(() => undefined);
+  expect(counts.ended).toBe(counts.begun);
+  page.stop();
+  await expectFree(page, 'cart/mailer');
+});
+
 pattern('a migration that was recorded does not run again', async (page) => {
   page.arm();
   const first = await outcomeOf(page.run(guide('jobs'), 'keepSeconds: Infinity', { takes: ['ran'] }));

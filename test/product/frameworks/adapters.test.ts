@@ -25,7 +25,7 @@ import { captureWarnings, eventually } from '@conclave/testkit';
 import { Controller, Get, type INestApplication, Injectable, type ModuleMetadata, Scope } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import Fastify, { type FastifyServerOptions } from 'fastify';
-import { of } from 'rxjs';
+import { defer } from 'rxjs';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { z } from 'zod';
 
@@ -212,22 +212,26 @@ describe('NestJS', () => {
     expect(() => app.get(Conclave).lead('other', () => undefined, { health: '/healthz' as never })).toThrow('must be a function');
   });
 
-  test('warns of each decorated method that returns an Observable', async () => {
+  test('subscribes to the Observable of each decorated method', async () => {
+    const ran = new Set<string>();
     class Calls {
       @WhileLeading('mailer')
-      @Scheduled('report', '* * * * * *')
       poll(): unknown {
-        return of(1);
+        return defer(async () => ran.add('mailer'));
+      }
+      @Scheduled('report', '* * * * * *')
+      report(): unknown {
+        return defer(async () => ran.add('report'));
       }
       @Locked('accounts')
       async pay(): Promise<unknown> {
-        return of(1);
+        return defer(async () => currentLock().isHeld);
       }
     }
-    await (await (await create([Calls])).init()).get(Calls).pay();
-    const named = (): string[] => ['mailer', 'report', 'accounts'].filter((name) => logged.some((line) => line.includes(name)));
-    await eventually('three warnings', () => named().length === 3);
-    expect(logged).toEqual(logged.map(() => expect.stringContaining('firstValueFrom')));
+    const app = await (await create([Calls])).init();
+    expect(await app.get(Calls).pay()).toBe(true);
+    await eventually('both have run', () => ran.size === 2);
+    expect(logged).toEqual([]);
   });
 
   test('closes its client after a hook has failed', async () => {

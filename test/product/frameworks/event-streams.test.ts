@@ -7,7 +7,7 @@ import type { Writable } from 'node:stream';
 import { type RegisterServerOptions, registerServer } from '@conclave/frameworks';
 import { lock } from '@conclave/recipes';
 import { cluster } from '@conclave/testing';
-import { of } from 'rxjs';
+import { defer } from 'rxjs';
 import { describe, expect, onTestFinished, test } from 'vitest';
 
 async function serve(protocol: string, options?: RegisterServerOptions) {
@@ -70,8 +70,10 @@ describe.for(['HTTP/1', 'HTTP/2'])('a shutdown in %s', (protocol) => {
   });
 });
 
-test('warns if onClose returns an Observable', async () => {
-  const { c, codes, close } = await serve('HTTP/1', { onClose: () => of(1) });
+test('subscribes to an Observable that onClose returns', async () => {
+  const closed: string[] = [];
+  const { c, codes, close } = await serve('HTTP/1', { onClose: () => defer(async () => closed.push('database')) });
   await c.run(close());
-  expect(codes).toEqual(['CONCLAVE_OBSERVABLE_RETURNED']);
+  expect(closed).toEqual(['database']);
+  expect(codes).toEqual([]);
 });

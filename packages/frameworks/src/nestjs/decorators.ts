@@ -1,6 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Leadership, LeadOptions, Lock, LockName, LockOptions, ScheduleInterval, ScheduleOptions } from '@conclave/recipes';
-import { sharedByCopies } from '@conclave/sdk/internal';
+import { notGenerator, sharedByCopies } from '@conclave/sdk/internal';
 import { Inject } from '@nestjs/common';
 import { Conclave } from '../conclave.ts';
 import { invalidArgument } from '../errors.ts';
@@ -23,7 +23,8 @@ const injected = Symbol('conclave');
 const heldLock = sharedByCopies('nestjs-lock', new AsyncLocalStorage<Lock>());
 
 /**
- * Runs an async method of a provider or controller under a lock. Calls wait for their turn, also within one process.
+ * Runs an async method of a provider or controller under a lock. Calls wait for their turn, also within one process. If the method
+ * resolves with an Observable, the lock is held until that ends, and the caller gets its last value.
  *
  * @param name - name of the lock, several names, or a function that gets the arguments of the call and returns them
  * @example
@@ -54,7 +55,8 @@ export function Locked(
       if (conclave === undefined)
         throw invalidArgument(`${title} needs an instance that Nest has created: list the class as a provider, instead of calling new`);
       const names = typeof name === 'function' ? name(...(args as never[])) : name;
-      return await conclave.lock(names, async (held) => await heldLock.run(held, () => method.apply(this, args)), options);
+      // Subscribes within `run`, so that `currentLock` also works in an Observable.
+      return await conclave.lock(names, (held) => heldLock.run(held, () => held.resultOf(method.apply(this, args))), options);
     }
     // Decorators below this one, such as that of a route, have stored their metadata on the function.
     for (const one of Reflect.getOwnMetadataKeys(method)) Reflect.defineMetadata(one, Reflect.getOwnMetadata(one, method), locked);
@@ -162,5 +164,6 @@ function duty(
 function titleOf(decorator: string, prototype: object, key: string | symbol, descriptor: PropertyDescriptor | undefined): string {
   if (typeof prototype === 'function' || typeof descriptor?.value !== 'function')
     throw invalidArgument(`@${decorator} belongs on a method that is not static, and needs experimentalDecorators in tsconfig.json`);
+  notGenerator(descriptor.value);
   return `@${decorator} on ${prototype.constructor.name}.${String(key)}`;
 }

@@ -3,7 +3,6 @@ import { once as onceEvent } from 'node:events';
 import { lead, lock, once, schedule, tryLock } from '@conclave/recipes';
 import { queue, readLock, semaphore, shards, writeLock } from '@conclave/recipes/kit';
 import type { Client } from '@conclave/sdk';
-import { firstValueFrom, of } from 'rxjs';
 import { describe, expect, test } from 'vitest';
 import { notedCluster } from '../../test/noted-cluster.ts';
 
@@ -49,16 +48,6 @@ async function running(start: Start, body: (signal: AbortSignal, client: Client)
 }
 
 describe.each(Object.entries({ ...calls, ...loops }))('a body of %s', (_, start) => {
-  test('causes a warning if it returns an Observable', async () => {
-    await using s = await running(start, (_signal, client) => sleep(client, 500).then(() => of(1)));
-    expect(s.warned(/OBSERVABLE/)).toEqual([expect.stringMatching(/work.*firstValueFrom/)]);
-  });
-
-  test('causes no warning if it awaits its Observable', async () => {
-    await using s = await running(start, (_signal, client) => sleep(client, 500).then(() => firstValueFrom(of(1))));
-    expect(s.warned(/OBSERVABLE/)).toEqual([]);
-  });
-
   test('causes a warning 30 s after its signal has aborted, and none before', async () => {
     await using s = await running(start, () => new Promise(() => undefined));
     await s.store.advance(40_000);

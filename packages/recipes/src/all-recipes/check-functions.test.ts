@@ -4,7 +4,7 @@ import { operations } from '@conclave/recipes/operations';
 import type { Client } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
-import { of } from 'rxjs';
+import { BehaviorSubject, concat, EMPTY, firstValueFrom, NEVER, Observable, of, throwError } from 'rxjs';
 import { describe, expect, test } from 'vitest';
 import { z } from 'zod';
 
@@ -44,7 +44,8 @@ describe.each<[string, (client: Client, check: Check) => Promise<unknown>]>([
   // A health check that does not end in time has failed, which has its own warning.
   const unhealthy = name === 'a health check' ? ['CONCLAVE_INSTANCE_UNHEALTHY'] : undefined;
   test.each<[string, Check, string[]]>([
-    ['causes a warning if it returns an Observable', async () => of(false), ['CONCLAVE_OBSERVABLE_RETURNED']],
+    ['is not called stuck if its Observable never ends', () => NEVER, unhealthy ?? []],
+    ['causes no warning if its Observable passes', async () => of(true), []],
     ['causes a warning if it outlives its signal', never, unhealthy ?? ['CONCLAVE_BODY_STUCK']],
     [
       'is not called stuck if it ends with its signal',
@@ -54,6 +55,35 @@ describe.each<[string, (client: Client, check: Check) => Promise<unknown>]>([
   ])('%s', async (_, check, codes) => {
     expect(await warningsOf((client) => use(client, check))).toEqual(codes);
   });
+});
+
+test.for<[string, () => unknown, string | null]>([
+  ['true, and never ends', () => concat(of(true), NEVER), null],
+  ['false, and then true', () => of(false, true), 'it returned false'],
+  ['a failed response', async () => of({ ok: false, status: 503 }), 'it got the status 503'],
+  ['an error', () => throwError(() => new Error('no database')), 'no database'],
+  ['nothing', () => EMPTY, expect.stringContaining('without a value')],
+  ['false from a BehaviorSubject', () => new BehaviorSubject(false), 'it returned false'],
+])('a health check takes the first value of an Observable that emits %s', async ([, health, reason]) => {
+  await using c = await cluster({ size: 1 });
+  const instance = await c.run(register(await c.client({ log: false }), 'cart', { address: '10.0.0.1:80', health }));
+  await c.advance(20_000);
+  const { health: verdict } = await c.run(firstValueFrom(instance.status()));
+  expect(verdict).toMatchObject({ state: reason === null ? 'passing' : 'failing', reason });
+});
+
+test('a health check that hangs has one subscription at a time, and none after the end', async () => {
+  await using c = await cluster({ size: 1 });
+  const counts = { open: 0, most: 0, all: 0 };
+  const hung = new Observable(() => {
+    counts.all++;
+    counts.most = Math.max(counts.most, ++counts.open);
+    return () => void counts.open--;
+  });
+  const instance = await c.run(register(await c.client({ log: false }), 'cart', { address: '10.0.0.1:80', health: () => hung }));
+  await c.advance(100_000);
+  await c.run(instance.close());
+  expect(counts).toEqual({ open: 0, most: 1, all: 2 });
 });
 
 test('a schema that never ends causes a warning', async () => {

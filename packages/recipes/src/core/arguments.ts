@@ -1,5 +1,5 @@
 import type { Namespace } from '@conclave/sdk';
-import { PolicyView } from '@conclave/sdk/internal';
+import { notGenerator, PolicyView } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 import type { OptionTable } from './options.ts';
 
@@ -61,10 +61,7 @@ export function toRevision(given: RevisionLike, name: string, min: bigint = 1n):
 
 /** A body and its options, in either order. */
 export type BodyArguments<Body, Options> =
-  // The optional property makes TypeScript prefer the overloads for promises, also for a body that returns `any`.
-  | [body: Body & { readonly '~fallback'?: never }, options: Options]
-  | [options: Options, body: Body & { readonly '~fallback'?: never }]
-  | (undefined extends Options ? [body: Body & { readonly '~fallback'?: never }] : never);
+  [body: Body, options: Options] | [options: Options, body: Body] | (undefined extends Options ? [body: Body] : never);
 
 /** Separates options and body, which may be passed in either order, and checks the options. */
 export function optionsAndBody<Options extends object, Body extends (held: never) => unknown>(
@@ -74,7 +71,7 @@ export function optionsAndBody<Options extends object, Body extends (held: never
   let options: Options | undefined;
   let body: Body | undefined;
   for (const one of given) {
-    if (isBody(one)) body = one;
+    if (isBody(one)) body = notGenerator(one);
     else if (typeof one === 'object') options = one ?? options;
     else if (one !== undefined) throw invalidArgument(`expected options or a function to run, not a ${typeof one}`);
   }

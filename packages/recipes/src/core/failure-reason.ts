@@ -1,8 +1,8 @@
 /** Turns what a function of the user throws or returns into a reason that other processes and people may read. */
 
 import { isNativeError } from 'node:util/types';
-import type { Logger, Namespace } from '@conclave/sdk';
-import { describeError, waitUntil, warnIfObservable, warnIfStuck } from '@conclave/sdk/internal';
+import type { Namespace } from '@conclave/sdk';
+import { describeError, verdictOf, waitUntil, warnIfStuck } from '@conclave/sdk/internal';
 import { later } from './time.ts';
 
 const lineCharactersMax = 200;
@@ -37,10 +37,14 @@ export function reasonOf(thrown: unknown): string {
   return toLine(text) || 'it failed without a message';
 }
 
-/** Runs a check. Resolves with the reason of its failure, or with null. */
-export async function failureOf(log: Logger, subject: string, check: () => unknown): Promise<string | null> {
+/**
+ * Runs a check. Resolves with the reason of its failure, or with null.
+ *
+ * @param abandoned - aborted when nothing waits for the check any more
+ */
+export async function failureOf(check: () => unknown, abandoned: AbortSignal): Promise<string | null> {
   try {
-    const result = warnIfObservable(log, subject, await check());
+    const result = await verdictOf(await check(), () => [abandoned]);
     if (result === false) return 'it returned false';
     if (isNativeError(result)) return reasonOf(result);
     const { ok, status, statusCode } = Object(result) as Partial<Response> & { readonly statusCode?: unknown };
@@ -65,7 +69,7 @@ export function failureWithin(
     client,
     { deadlineMs: timeLimitMs, signal },
     (resolve) => {
-      ended = failureOf(runtime.log, subject, () => check(running.signal)).then(resolve);
+      ended = failureOf(() => check(running.signal), running.signal).then(resolve);
       return undefined;
     },
     (aborted) => {

@@ -28,11 +28,7 @@ export interface HealthTiming {
 export type CheckSettings<Check> = { readonly [Name in keyof HealthTiming]-?: number } & { readonly check: Check };
 
 /** Check of the user, with all arguments but its signal. */
-export interface BoundCheck {
-  /** Name of the check in warnings. */
-  readonly subject: string;
-  run(signal: AbortSignal): unknown;
-}
+export type BoundCheck = (signal: AbortSignal) => unknown;
 
 const aThreshold = rule('an integer above 0', (value) => Number.isInteger(value) && (value as number) > 0);
 
@@ -66,7 +62,7 @@ export class HealthChecker {
   /** Number of equal results in a row: positive for passes, negative for failures. */
   #streak = 0;
   /** Check that has not ended, with the number of intervals for which it still holds back the next one. */
-  #running: { readonly controller: AbortController; intervalsLeft: number } | undefined;
+  #running: { readonly controller: AbortController; readonly abandoned: AbortController; intervalsLeft: number } | undefined;
   #intervalsToWait = hungIntervals;
   /** Cancels the pause or the time limit. */
   #cancel: (() => void) | undefined;
@@ -94,6 +90,7 @@ export class HealthChecker {
   stop(): void {
     this.#cancel?.();
     this.#running?.controller.abort();
+    this.#running?.abandoned.abort();
     this.#running = undefined;
   }
 
@@ -106,16 +103,17 @@ export class HealthChecker {
         return;
       }
       // Gives up on the hung check and starts another, because the process must be able to become healthy again.
+      this.#running.abandoned.abort();
       this.#intervalsToWait *= 2;
     }
-    const running = { controller: new AbortController(), intervalsLeft: this.#intervalsToWait };
+    const running = { controller: new AbortController(), abandoned: new AbortController(), intervalsLeft: this.#intervalsToWait };
     const { signal } = running.controller;
     this.#running = running;
     this.#after(timeLimitMs, () => {
       this.#recordResult(check, late);
       running.controller.abort(new DOMException(`the health check did not end within ${timeLimitMs} ms`, 'TimeoutError'));
     });
-    void failureOf(this.#runtime.log, check.subject, () => check.run(signal)).then((failure) => {
+    void failureOf(() => check(signal), running.abandoned.signal).then((failure) => {
       if (this.#running !== running) return;
       this.#running = undefined;
       this.#intervalsToWait = hungIntervals;

@@ -1,5 +1,7 @@
 import { type ConnectOptions, connect, type Lease, type Namespace } from '@conclave/sdk';
 
+const offlineClients = new WeakSet<Namespace>();
+
 /**
  * Returns a client without a server, for recipes with fixed values. It provides clocks, random numbers and Observables, but sends
  * nothing.
@@ -9,7 +11,13 @@ export async function offlineClient(): Promise<Namespace> {
   const transport = (() => connection) as unknown as NonNullable<ConnectOptions['transport']>;
   const client = await connect({ endpoints: 'nowhere', transport, lazy: true });
   await client.close();
+  offlineClients.add(client);
   return client;
+}
+
+/** Returns the signal that aborts once a client has closed. An offline client has none, because it is closed from its start. */
+export function closedSignalOf(client: Namespace): AbortSignal | undefined {
+  return offlineClients.has(client) ? undefined : client.context?.closed;
 }
 
 /** Returns a lease that is not in a store and is always held. */

@@ -45,7 +45,7 @@ export class CandidateHealth {
     this.#absence = new Overdue(client.runtime, () => this.#warn('has not campaigned for 30 s or more'));
     this.#absence.set(true);
     this.#checker = new HealthChecker(client.runtime, settings, () => this.#onChange());
-    this.#checker.start({ subject: `the health check of the election "${election}"`, run: (signal) => check({ signal }) });
+    this.#checker.start((signal) => check({ signal }));
   }
 
   /** Waits until the check passes, and then campaigns. Resolves with undefined if the check stops passing first, or after `close`. */
@@ -70,7 +70,7 @@ export class CandidateHealth {
   }
 
   /** Waits for the body of a term. Once the check fails, stops the body, and waits no longer than `graceMs`. */
-  async supervise(leadership: Leadership, body: Promise<void>): Promise<void> {
+  async supervise(leadership: Leadership, body: Promise<unknown>): Promise<void> {
     const { runtime } = this.#client;
     const { signal } = this.#passing;
     let cancel: (() => void) | undefined;
@@ -87,6 +87,7 @@ export class CandidateHealth {
     }).finally(() => cancel?.());
     if (!isHung) return;
     leadership.unwatchBody();
+    leadership.abandonBody();
     const effect = 'and may run beside that of the next leader';
     const endWarning = warnIfStuck(runtime, `the body of the election "${this.#election}"`, { effect });
     body.then(endWarning, endWarning);

@@ -1,6 +1,6 @@
 import { once } from 'node:events';
-import { isConclaveError, isRetryable, type Lease, type Namespace, retry } from '@conclave/sdk';
-import { onAbort, pause } from '@conclave/sdk/internal';
+import { type Eventual, isConclaveError, isRetryable, type Lease, type Namespace, retry } from '@conclave/sdk';
+import { onAbort, pause, resultOf } from '@conclave/sdk/internal';
 import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
@@ -40,7 +40,7 @@ const campaignAgainMs = 5_000;
 const failedCalls = new WeakMap<Namespace, Map<string, { readonly presence: Presence; release(): void }>>();
 
 /** Work that runs while this process leads. */
-export type LeadBody = (leadership: Leadership) => Promise<void>;
+export type LeadBody = (leadership: Leadership) => Eventual<void, unknown>;
 
 /**
  * Runs `body` whenever this process leads the election `name`. Campaigns again when `body` has ended. Resolves after `signal` is
@@ -72,7 +72,8 @@ export async function lead(
 ): Promise<void> {
   const { options: all, body } = optionsAndBody<LeadOptions, LeadBody>(leadOptions, given);
   if (body === undefined) throw invalidArgument('lead needs a function to run while this process leads');
-  const { health: check, onError, ...options } = all;
+  const { health: check, onError: handler, ...options } = all;
+  const onError = handler && (async (error: unknown) => void (await resultOf(await handler(error), () => [client?.context?.closed])));
   const healthSettings = check === undefined ? undefined : toLeadHealth(check);
   const { signal: outer } = options;
   if (options.fixed) {
@@ -171,15 +172,14 @@ function limitingReturns({ runtime }: Namespace, body: LeadBody): { readonly che
   let startedAt = 0;
   const checkedBody: LeadBody = async (leadership) => {
     startedAt = runtime.monotonic();
-    const result = await body(leadership);
-    if (immediateTerms === immediateTermsMax) return result;
+    await leadership.resultOf(body(leadership));
+    if (immediateTerms === immediateTermsMax) return;
     immediateTerms = leadership.isHeld && runtime.monotonic() - startedAt < immediateMs ? immediateTerms + 1 : 0;
     if (immediateTerms === immediateTermsMax) {
       const { name: election } = leadership;
       const message = `the body of the election "${election}" keeps returning at once, which ends the leadership, so it is started again and again: to keep leading, let it wait until leadership.signal aborts`;
       runtime.log.warn({ code: 'CONCLAVE_LEADER_RETURNED', election }, message);
     }
-    return result;
   };
   return { checkedBody, pauseMsOf: () => (immediateTerms === immediateTermsMax ? startedAt + immediateMs - runtime.monotonic() : 0) };
 }

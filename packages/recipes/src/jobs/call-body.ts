@@ -1,5 +1,4 @@
-import type { JobResult, Namespace } from '@conclave/sdk';
-import { warnIfObservable } from '@conclave/sdk/internal';
+import type { BodyResult, JobResult, Namespace } from '@conclave/sdk';
 import { Attempt } from '../core/attempt.ts';
 import { recipeError } from '../core/errors.ts';
 import { inSpan, type Spans } from '../core/spans.ts';
@@ -26,7 +25,7 @@ export interface Outcome<Result> {
 }
 
 /** Calls the body of a job once, in a span, and reports the result to the metrics. */
-export async function callBody<Result>(call: BodyCall, body: (held: Lock) => Result): Promise<Outcome<Awaited<Result>>> {
+export async function callBody<Result>(call: BodyCall, body: (held: Lock) => Result): Promise<Outcome<BodyResult<Awaited<Result>>>> {
   const { client, name, held, timeLimitMs, stop } = call;
   const { runtime } = client;
   const onTimeLimit = (): Error => {
@@ -38,16 +37,16 @@ export async function callBody<Result>(call: BodyCall, body: (held: Lock) => Res
   held.unwatchBody();
   const attempt = new Attempt({ runtime, subject, interrupts: [held.signal, stop], timeLimitMs, onTimeLimit });
   const { signal } = attempt;
-  let outcome: Outcome<Awaited<Result>> = { result: 'failed' };
+  let outcome: Outcome<BodyResult<Awaited<Result>>> = { result: 'failed' };
   const outcomeOf = ({ value, failure }: Omit<typeof outcome, 'result'>): typeof outcome => {
     attempt.checkTimeLimit();
     if (held.isHeld && attempt.isTimedOut) return { result: 'timed-out', failure: { err: signal.reason } };
     if (!held.isHeld || signal.aborted) return { result: 'interrupted', failure };
-    return failure === undefined ? { result: 'succeeded', value: value as Awaited<Result> } : { result: 'failed', failure };
+    return failure === undefined ? { result: 'succeeded', value: value as BodyResult<Awaited<Result>> } : { result: 'failed', failure };
   };
   await inSpan(call.spans ?? client.context, 'job run', { 'conclave.name': name, ...call.attributes }, async () => {
     try {
-      outcome = outcomeOf({ value: warnIfObservable(runtime.log, subject, await body(withSignal(held, signal))) });
+      outcome = outcomeOf({ value: await held.resultOf(body(withSignal(held, signal))) });
     } catch (err) {
       outcome = outcomeOf({ failure: { err } });
     }

@@ -67,11 +67,9 @@ export class LocalJob {
     const { log } = client.runtime;
     const info = { attempt: begun.attempt, isManual: begun.request !== null };
     const attributes = { 'conclave.job.due_at': begun.dueAt, 'conclave.job.attempt': begun.attempt };
+    const call = { client, name, held, attributes, spans: this.spans, timeLimitMs: settings.timeLimitMs, stop: this.stopping.signal };
     this.#current = begun;
-    const { result, failure } = await callBody(
-      { client, name, held, attributes, spans: this.spans, timeLimitMs: settings.timeLimitMs, stop: this.stopping.signal },
-      (own) => this.#inBody.run(begun, this.#body, own, new Date(begun.dueAt), info),
-    );
+    const { result, failure } = await this.#inBody.run(begun, () => callBody(call, (own) => this.#body(own, new Date(begun.dueAt), info)));
     this.#current = undefined;
     this.#inBody.disable();
     const run = afterAttempt(

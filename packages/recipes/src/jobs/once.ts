@@ -1,5 +1,6 @@
+import type { BodyResult, TypedBody } from '@conclave/sdk';
 import { isConclaveError, type KeyValue, type Namespace, put } from '@conclave/sdk';
-import { assertClient, namePart, optionsAndBody, toName } from '../core/arguments.ts';
+import { assertClient, type BodyArguments, namePart, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeDrained, quietAtClose } from '../core/closing.ts';
 import { afterBodyBegan, invalidArgument } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
@@ -66,6 +67,11 @@ const daySeconds = 24 * 3_600;
  * if (ran) console.log(result);
  * ```
  */
+export function once<Returned>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: BodyArguments<TypedBody<Lock, Returned>, OnceOptions>
+): Promise<OnceResult<BodyResult<Returned>>>;
 export function once<Result>(
   client: Namespace | undefined,
   name: string,

@@ -1,4 +1,5 @@
 import type { Feed, Namespace } from '@conclave/sdk';
+import { notGenerator } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
@@ -93,7 +94,7 @@ async function open(
   if (difference !== undefined)
     client.runtime.log.warn({ code: 'CONCLAVE_JOB_AMBIGUOUS', job: name }, `the schedule ${name}: ${difference}`);
   const lifetime = new Lifetime(`the job "${name}"`, () => runner.stopped());
-  const job = new LocalJob({ client, lifetime, name, pattern, timetable, settings, body: body as ScheduleBody });
+  const job = new LocalJob({ client, lifetime, name, pattern, timetable, settings, body: notGenerator(body) as ScheduleBody });
   const runner: Runner = settings.fixed === undefined ? new FleetRunner(job) : new FixedRunner(job);
   lifetime.closeWithClient(client);
   lifetime.closeOnDrain(client);

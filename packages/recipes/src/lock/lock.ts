@@ -1,4 +1,4 @@
-import type { Namespace } from '@conclave/sdk';
+import type { BodyResult, Namespace, TypedBody } from '@conclave/sdk';
 import { type BodyArguments, optionsAndBody, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
@@ -88,30 +88,16 @@ export class Lock extends Held {
  * ```
  */
 export function lock(client: Namespace | undefined, name: LockName, options?: LockOptions & FixedTurnOptions): Promise<Lock>;
+export function lock<Returned>(
+  client: Namespace | undefined,
+  name: LockName,
+  ...given: BodyArguments<TypedBody<Lock, Returned>, (LockOptions & FixedTurnOptions) | undefined>
+): Promise<BodyResult<Returned>>;
 export function lock<Result>(
   client: Namespace | undefined,
   name: LockName,
-  body: LockBody<Result>,
-  options?: LockOptions & FixedTurnOptions,
-): Promise<Result>;
-export function lock<Result>(
-  client: Namespace | undefined,
-  name: LockName,
-  options: (LockOptions & FixedTurnOptions) | undefined,
-  body: (held: Lock) => Promise<Result>,
-): Promise<Result>;
-export function lock<Result>(
-  client: Namespace | undefined,
-  name: LockName,
-  ...given: BodyArguments<(held: Lock) => Result, (LockOptions & FixedTurnOptions) | undefined>
+  ...given: BodyArguments<(held: Lock) => Result | PromiseLike<Result>, (LockOptions & FixedTurnOptions) | undefined>
 ): Promise<Awaited<Result>>;
-// Repeats an overload, because `Parameters` and mocks use the last one.
-export function lock<Result>(
-  client: Namespace | undefined,
-  name: LockName,
-  options: (LockOptions & FixedTurnOptions) | undefined,
-  body: (held: Lock) => Promise<Result>,
-): Promise<Result>;
 export function lock<Result>(
   client: Namespace | undefined,
   name: LockName,
@@ -166,22 +152,15 @@ function targetOf(client: Namespace | undefined, name: LockName, hasBody: boolea
  * if (held === undefined) return; // another process holds the lock
  * ```
  */
+export function tryLock<Returned>(
+  client: Namespace | undefined,
+  name: LockName,
+  ...given: BodyArguments<TypedBody<Lock, Returned>, TryLockOptions | undefined>
+): Promise<BodyResult<Returned> | undefined>;
 export function tryLock<Result>(
   client: Namespace | undefined,
   name: LockName,
-  body: LockBody<Result>,
-  options?: TryLockOptions,
-): Promise<Result | undefined>;
-export function tryLock<Result>(
-  client: Namespace | undefined,
-  name: LockName,
-  options: TryLockOptions | undefined,
-  body: LockBody<Result>,
-): Promise<Result | undefined>;
-export function tryLock<Result>(
-  client: Namespace | undefined,
-  name: LockName,
-  ...given: BodyArguments<(held: Lock) => Result, TryLockOptions | undefined>
+  ...given: BodyArguments<(held: Lock) => Result | PromiseLike<Result>, TryLockOptions | undefined>
 ): Promise<Awaited<Result> | undefined>;
 export function tryLock(client: Namespace | undefined, name: LockName, options?: TryLockOptions): Promise<Lock | undefined>;
 export function tryLock<Result>(

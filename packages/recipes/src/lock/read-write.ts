@@ -1,3 +1,4 @@
+import type { BodyResult, TypedBody } from '@conclave/sdk';
 import { type Namespace, put, range, retry } from '@conclave/sdk';
 import { type BodyArguments, optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
@@ -94,30 +95,16 @@ export class WriteLock extends Lock {
  * console.log(price?.value);
  * ```
  */
+export function readLock<Returned>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: BodyArguments<TypedBody<Lock, Returned>, ReadWriteOptions | undefined>
+): Promise<BodyResult<Returned>>;
 export function readLock<Result>(
   client: Namespace | undefined,
   name: string,
-  body: LockBody<Result>,
-  options?: ReadWriteOptions,
-): Promise<Result>;
-export function readLock<Result>(
-  client: Namespace | undefined,
-  name: string,
-  options: ReadWriteOptions | undefined,
-  body: LockBody<Result>,
-): Promise<Result>;
-export function readLock<Result>(
-  client: Namespace | undefined,
-  name: string,
-  ...given: BodyArguments<(held: Lock) => Result, ReadWriteOptions | undefined>
+  ...given: BodyArguments<(held: Lock) => Result | PromiseLike<Result>, ReadWriteOptions | undefined>
 ): Promise<Awaited<Result>>;
-// Repeats an overload, because `Parameters` and mocks use the last one.
-export function readLock<Result>(
-  client: Namespace | undefined,
-  name: string,
-  options: ReadWriteOptions | undefined,
-  body: LockBody<Result>,
-): Promise<Result>;
 export function readLock<Result>(
   client: Namespace | undefined,
   name: string,
@@ -137,30 +124,16 @@ export function readLock<Result>(
  * await writeLock(client, 'catalog', ({ guard }) => client.txn().if(guard).then(put('prices/mug', '12')).commit());
  * ```
  */
+export function writeLock<Returned>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: BodyArguments<TypedBody<WriteLock, Returned>, ReadWriteOptions | undefined>
+): Promise<BodyResult<Returned>>;
 export function writeLock<Result>(
   client: Namespace | undefined,
   name: string,
-  body: WriteLockBody<Result>,
-  options?: ReadWriteOptions,
-): Promise<Result>;
-export function writeLock<Result>(
-  client: Namespace | undefined,
-  name: string,
-  options: ReadWriteOptions | undefined,
-  body: WriteLockBody<Result>,
-): Promise<Result>;
-export function writeLock<Result>(
-  client: Namespace | undefined,
-  name: string,
-  ...given: BodyArguments<(held: WriteLock) => Result, ReadWriteOptions | undefined>
+  ...given: BodyArguments<(held: WriteLock) => Result | PromiseLike<Result>, ReadWriteOptions | undefined>
 ): Promise<Awaited<Result>>;
-// Repeats an overload, because `Parameters` and mocks use the last one.
-export function writeLock<Result>(
-  client: Namespace | undefined,
-  name: string,
-  options: ReadWriteOptions | undefined,
-  body: WriteLockBody<Result>,
-): Promise<Result>;
 export function writeLock<Result>(
   client: Namespace | undefined,
   name: string,
@@ -184,5 +157,5 @@ async function run<Result>(
   const value = isRead ? readerValue(client?.runtime === undefined ? '' : askerFields(client)) : undefined;
   const { waiter, revision, endWait } = await contend({ ...target, hasBody: true }, value, options);
   const held = new (isRead ? Lock : WriteLock)(waiter, revision) as WriteLock;
-  return await held.runAndRelease(() => runEnclosed(client, held, () => body(held)), endWait);
+  return await runEnclosed(client, held, () => held.runAndRelease(() => body(held), endWait));
 }

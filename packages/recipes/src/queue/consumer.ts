@@ -9,10 +9,11 @@ import {
   type Namespace,
   type RequestOptions,
 } from '@conclave/sdk';
-import { describeError, type LiveValue, Overdue, waitUntil, warnIfObservable, withoutPasswords } from '@conclave/sdk/internal';
+import { describeError, type LiveValue, Overdue, resultOf, waitUntil, withoutPasswords } from '@conclave/sdk/internal';
 import { Attempt } from '../core/attempt.ts';
 import { recipeError } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
+import { closedSignalOf } from '../core/offline.ts';
 import { backoffMs, type RetryRule } from '../core/retry-rule.ts';
 import { type DetachedSpans, detachedSpans, inSpan } from '../core/spans.ts';
 import type { Entry } from './layout.ts';
@@ -335,8 +336,9 @@ export class Consumer {
         return attempt.signal;
       },
     };
-    const failure = await inSpan(this.#spans, 'queue item', { 'conclave.name': name }, async () => await this.#body(item)).then(
-      (result) => void warnIfObservable(client.runtime.log, subject, result),
+    const run = async (): Promise<unknown> => resultOf(await this.#body(item), () => [lost, closedSignalOf(client)]);
+    const failure = await inSpan(this.#spans, 'queue item', { 'conclave.name': name }, run).then(
+      () => undefined,
       (err: unknown) => ({ err }),
     );
     attempt.end();

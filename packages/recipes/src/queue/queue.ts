@@ -1,5 +1,5 @@
 import { ConclaveError, type JsonValue, type Namespace } from '@conclave/sdk';
-import { randomId, withCaller } from '@conclave/sdk/internal';
+import { notGenerator, randomId, withCaller } from '@conclave/sdk/internal';
 import { assertClient, hasLoneSurrogate, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
@@ -107,7 +107,7 @@ class OpenQueue<T> implements WorkQueue<T> {
       throw invalidArgument('consume needs one function to call for each item');
     const options = consumeOptions.check(given);
     const settings = settingsOf(options);
-    const consumer = new Consumer({ client: this.#client, name: this.name, settings, body: body as QueueBody<unknown> });
+    const consumer = new Consumer({ client: this.#client, name: this.name, settings, body: notGenerator(body) as QueueBody<unknown> });
     await consumer.start(requestOf(options), options.lazy === true, () => this.#store.serve(consumer));
     return consumer.handle;
   }

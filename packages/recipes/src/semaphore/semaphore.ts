@@ -1,3 +1,4 @@
+import type { BodyResult, TypedBody } from '@conclave/sdk';
 import { type KeyValue, type ListOperation, list, type Namespace, prefix } from '@conclave/sdk';
 import { assertClient, type BodyArguments, optionsAndBody, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
@@ -80,30 +81,16 @@ export class Permit extends Held {
  * ```
  */
 export function semaphore(client: Namespace | undefined, name: string, options: SemaphoreOptions): Promise<Permit>;
+export function semaphore<Returned>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: BodyArguments<TypedBody<Permit, Returned>, SemaphoreOptions>
+): Promise<BodyResult<Returned>>;
 export function semaphore<Result>(
   client: Namespace | undefined,
   name: string,
-  options: SemaphoreOptions,
-  body: PermitBody<Result>,
-): Promise<Result>;
-export function semaphore<Result>(
-  client: Namespace | undefined,
-  name: string,
-  body: PermitBody<Result>,
-  options: SemaphoreOptions,
-): Promise<Result>;
-export function semaphore<Result>(
-  client: Namespace | undefined,
-  name: string,
-  ...given: BodyArguments<(held: Permit) => Result, SemaphoreOptions>
+  ...given: BodyArguments<(held: Permit) => Result | PromiseLike<Result>, SemaphoreOptions>
 ): Promise<Awaited<Result>>;
-// Repeats an overload, because `Parameters` and mocks use the last one.
-export function semaphore<Result>(
-  client: Namespace | undefined,
-  name: string,
-  body: PermitBody<Result>,
-  options: SemaphoreOptions,
-): Promise<Result>;
 export function semaphore<Result>(
   client: Namespace | undefined,
   name: string,
@@ -126,30 +113,16 @@ export function semaphore<Result>(
  * ```
  */
 export function trySemaphore(client: Namespace | undefined, name: string, options: TrySemaphoreOptions): Promise<Permit | undefined>;
+export function trySemaphore<Returned>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: BodyArguments<TypedBody<Permit, Returned>, TrySemaphoreOptions>
+): Promise<BodyResult<Returned> | undefined>;
 export function trySemaphore<Result>(
   client: Namespace | undefined,
   name: string,
-  options: TrySemaphoreOptions,
-  body: PermitBody<Result>,
-): Promise<Result | undefined>;
-export function trySemaphore<Result>(
-  client: Namespace | undefined,
-  name: string,
-  body: PermitBody<Result>,
-  options: TrySemaphoreOptions,
-): Promise<Result | undefined>;
-export function trySemaphore<Result>(
-  client: Namespace | undefined,
-  name: string,
-  ...given: BodyArguments<(held: Permit) => Result, TrySemaphoreOptions>
+  ...given: BodyArguments<(held: Permit) => Result | PromiseLike<Result>, TrySemaphoreOptions>
 ): Promise<Awaited<Result> | undefined>;
-// Repeats an overload, because `Parameters` and mocks use the last one.
-export function trySemaphore<Result>(
-  client: Namespace | undefined,
-  name: string,
-  body: PermitBody<Result>,
-  options: TrySemaphoreOptions,
-): Promise<Result | undefined>;
 export function trySemaphore<Result>(
   client: Namespace | undefined,
   name: string,

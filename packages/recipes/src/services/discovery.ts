@@ -1,10 +1,11 @@
-import type { ConclaveError, Feed, InvalidEntry, Namespace } from '@conclave/sdk';
-import { LiveValue } from '@conclave/sdk/internal';
+import type { BodyResult, ConclaveError, Feed, InvalidEntry, Namespace, TypedBody } from '@conclave/sdk';
+import { LiveValue, notGenerator, resultOf } from '@conclave/sdk/internal';
 import type { StartOptions } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import type { Health } from '../core/health-checker.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';
+import { closedSignalOf } from '../core/offline.ts';
 import { anything, OptionTable, shared } from '../core/options.ts';
 import { withoutLogin } from './address.ts';
 import { type AddressCheck, Balancer } from './balancer.ts';
@@ -204,9 +205,11 @@ export class Discovery implements AsyncDisposable {
    * console.log(path); // http://10.0.0.7:8080/items
    * ```
    */
+  call<Returned>(fn: TypedBody<Called, Returned>, options?: CallOptions): Promise<BodyResult<Returned>>;
+  call<Result>(fn: (called: Called) => Result | Promise<Result>, options?: CallOptions): Promise<Result>;
   async call<Result>(fn: (called: Called) => Result | Promise<Result>, options: CallOptions = {}): Promise<Result> {
     if (typeof fn !== 'function') throw invalidArgument('call needs a function that makes the request');
-    return await this.callExcluding(undefined, fn, callTable.check(options));
+    return await this.callExcluding(undefined, notGenerator(fn), callTable.check(options));
   }
 
   /** @internal Same as `call`, without the instances that are unfit. */
@@ -221,7 +224,7 @@ export class Discovery implements AsyncDisposable {
     for (let backend = this.#pick(options, unfit); ; ) {
       const { instance } = backend;
       try {
-        const result = await fn(new CalledInstance(instance, signal));
+        const result = (await resultOf(await fn(new CalledInstance(instance, signal)), () => [closedSignalOf(this.#client)])) as Result;
         this.#recordOutcome(backend, undefined);
         return result;
       } catch (error) {

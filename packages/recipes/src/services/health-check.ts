@@ -54,7 +54,7 @@ export function assertCheckable(settings: HealthSettings | undefined, address: s
 
 /** Returns the check of the instance at an address. */
 export function checkAt({ check }: HealthSettings, address: string): BoundCheck {
-  return { subject: subjectOf(address), run: (signal) => callCheck(check, { address, signal }) };
+  return (signal) => callCheck(check, { address, signal });
 }
 
 /**
@@ -70,17 +70,14 @@ export async function lastingFailure(
   const due = runtime.monotonic() + attemptsMs;
   const leftMs = (): number => Math.floor(due - runtime.monotonic());
   const pauseMs = Math.ceil(Math.min(intervalMs, attemptPauseMs, attemptsMs / failureThreshold));
+  const subject = `the health check of the instance at ${withoutLogin(address)}`;
   for (let attempt = 1; !signal.aborted; attempt++) {
-    const limits = { subject: subjectOf(address), timeLimitMs: Math.max(1, Math.min(timeLimitMs, leftMs())), signal };
+    const limits = { subject, timeLimitMs: Math.max(1, Math.min(timeLimitMs, leftMs())), signal };
     const failure = await failureWithin(client, (own) => callCheck(check, { address, signal: own }), limits);
     if (failure === null || attempt >= failureThreshold || leftMs() <= pauseMs) return failure;
     await pause(client, pauseMs, signal);
   }
   return null;
-}
-
-function subjectOf(address: string): string {
-  return `the health check of the instance at ${withoutLogin(address)}`;
 }
 
 function callCheck(check: HealthCheck, context: HealthContext): unknown {

@@ -1,6 +1,6 @@
 import { setMaxListeners } from 'node:events';
 import type { Comparison, ConclaveError, Lease, Namespace } from '@conclave/sdk';
-import { Backoff, describeError, Overdue, pause, waitUntil, warnIfObservable } from '@conclave/sdk/internal';
+import { Backoff, describeError, Overdue, pause, resultOf, waitUntil } from '@conclave/sdk/internal';
 import { recipeError } from '../core/errors.ts';
 import type { ShardIssues } from './issues.ts';
 
@@ -54,6 +54,7 @@ export class Ownership {
   readonly #host: OwnershipHost;
   readonly #lease: Lease;
   readonly #life = new AbortController();
+  readonly #lost = new AbortController();
   readonly #stuck: Overdue;
   #attempt: AbortController | undefined;
   #isOver = false;
@@ -77,6 +78,7 @@ export class Ownership {
   lose(why: string, cause?: unknown): void {
     this.#isOver = true;
     if (!this.#life.signal.aborted) this.#stop(recipeError('shard-lost', `${this.#subject} is lost: ${why}`, cause, 'unknown'));
+    this.#lost.abort(this.#life.signal.reason);
   }
 
   get #subject(): string {
@@ -123,9 +125,9 @@ export class Ownership {
     setMaxListeners(0, signal);
     this.#attempt = attempt;
     const isHeld = (): boolean => this.isHeld;
-    const { body, client } = this.#host;
+    const { body } = this.#host;
     try {
-      const result = await body({
+      const returned = await body({
         item: this.item,
         token: this.token,
         guard: this.guard,
@@ -137,7 +139,7 @@ export class Ownership {
           return isHeld();
         },
       });
-      warnIfObservable(client.runtime.log, `the body of the group ${this.#host.name}`, result);
+      await resultOf(returned, () => [this.#lost.signal]);
       if (this.isHeld && !signal.aborted)
         this.#report('returned before its signal aborted, and is called again: let it wait for the signal');
     } catch (error) {

@@ -1,4 +1,5 @@
 import type { Namespace } from '@conclave/sdk';
+import { notGenerator } from '@conclave/sdk/internal';
 import { assertClient, type StartOptions, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
@@ -90,7 +91,7 @@ async function join(
   const { ttlSeconds = 10, settleMs = 5_000, value = '', fixed: isFixed = false } = options;
   const client = isFixed && given === undefined ? await offlineClient() : given;
   assertClient(client);
-  const group = new ShardGroup({ client, name, list, body, value, ttlSeconds, settleMs, isFixed });
+  const group = new ShardGroup({ client, name, list, body: notGenerator(body), value, ttlSeconds, settleMs, isFixed });
   await group.open(options);
   return group;
 }

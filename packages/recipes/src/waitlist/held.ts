@@ -1,8 +1,9 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
-import { type Comparison, ConclaveError, isConclaveError, type Outcome, retry, type WorkSpan } from '@conclave/sdk';
-import { onAbort, warnIfObservable, warnIfStuck, withCaller } from '@conclave/sdk/internal';
+import { type BodyResult, type Comparison, ConclaveError, isConclaveError, type Outcome, retry, type WorkSpan } from '@conclave/sdk';
+import { onAbort, resultOf, warnIfStuck, withCaller } from '@conclave/sdk/internal';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { afterBodyBegan, recipeError } from '../core/errors.ts';
+import { closedSignalOf } from '../core/offline.ts';
 import { forgetTaken, noteTaken, stackOf } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { LeaseState } from './lease-state.ts';
@@ -33,6 +34,8 @@ export class Held implements AsyncDisposable {
   protected readonly waiter: Waiter;
   /** Created on first use, because an AbortController costs as much as a request. */
   #controller: AbortController | undefined;
+  /** Aborted once another process may have the place, which can be later than `signal`. Also created on first use. */
+  #lost: AbortController | undefined;
   /** Reason why the place is not held; undefined while it is. */
   #end: ConclaveError | 'released' | undefined;
   readonly #takenAt: Error | undefined;
@@ -91,16 +94,36 @@ export class Held implements AsyncDisposable {
   /**
    * @internal Calls a body. The place is then released when the body has ended, even if the client closes before.
    */
-  async runBody<Result>(body: () => Promise<Result>): Promise<Result> {
+  async runBody<Result>(body: () => Result): Promise<BodyResult<Awaited<Result>>> {
     this.#hasBody = true;
     this.#isBodyWatched = true;
     if (this.#end !== undefined) this.#warnIfStuck();
     try {
-      const result = await (this.#span === undefined ? body() : this.#span.run(body));
-      return warnIfObservable(this.waiter.client.runtime.log, this.#bodyName, result);
+      return await (this.#span === undefined ? this.resultOf(body()) : this.#span.run(() => this.resultOf(body())));
     } finally {
       this.unwatchBody();
     }
+  }
+
+  /**
+   * Waits for what a body has returned. Subscribes to an Observable until it ends, the place is lost or the client has closed.
+   *
+   * @hidden
+   */
+  async resultOf<Result>(returned: Result): Promise<BodyResult<Awaited<Result>>> {
+    return resultOf(await returned, () => [this.#lostSignal(), closedSignalOf(this.waiter.client)]) as BodyResult<Awaited<Result>>;
+  }
+
+  /** @internal Gives up the Observable of a body that was told to stop, because another process may now get the place. */
+  abandonBody(): void {
+    this.#lost ??= new AbortController();
+    this.#lost.abort(this.#reason());
+  }
+
+  #lostSignal(): AbortSignal {
+    this.#check();
+    this.#lost ??= new AbortController();
+    return this.#lost.signal;
   }
 
   /** @internal Ends the warnings about a body that outlives the signal, for jobs, which have their own. */
@@ -116,7 +139,8 @@ export class Held implements AsyncDisposable {
     endWait?.();
     let result: Result;
     try {
-      result = await this.runBody(body);
+      // The overloads of the recipes tell the result of an Observable from other results.
+      result = (await this.runBody(body)) as Result;
       this.#check();
     } catch (error) {
       // The loss may have aborted a request of the body. Its `not-applied` would hide that earlier requests had effects.
@@ -347,6 +371,7 @@ export class Held implements AsyncDisposable {
     // A call with a body rejects, and a caller's lease reports its own end. In other cases, the loss would go unnoticed.
     if (this.#end === undefined && !this.#hasBody && ownsLease && isUnnoticed) this.#warnOfLoss(err);
     this.#stop(err);
+    this.abandonBody();
     this.#report(this.#stopListening(), err);
     // The other names stay taken until the work under them has ended.
     if (keys.length > 1 && this.#hasBody && this.waiter.lease.state === 'held') return;

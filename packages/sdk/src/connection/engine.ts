@@ -70,6 +70,7 @@ export class Engine implements CallHost {
   /** Default timeout of a call. */
   readonly deadlineMs: number;
   readonly #parts = new Set<Closable>();
+  readonly #closed = new AbortController();
   #isClosed = false;
   #isRefused = false;
   #username: string | undefined;
@@ -109,6 +110,11 @@ export class Engine implements CallHost {
   get caller(): Caller | undefined {
     const { caller } = this.#options;
     return caller && { ...caller, username: this.#username ?? caller.username };
+  }
+
+  /** Aborted once the engine has closed, with the error `client-closed`. Its outcome is that of work that was cut short. */
+  get closed(): AbortSignal {
+    return this.#closed.signal;
   }
 
   get isClosed(): boolean {
@@ -187,6 +193,7 @@ export class Engine implements CallHost {
     for (const call of [...this.parked]) call.close();
     this.authenticator?.close();
     this.balancer.close();
+    this.#closed.abort(this.closedError('unknown'));
     this.state.set(this.#status());
   }
 

@@ -11,9 +11,9 @@ import { pinnedList } from '../kv/pinned-list.ts';
 import { type Key, toCounter } from '../kv/text.ts';
 import type { Operation } from '../kv/txn-result.ts';
 import type { ShutdownHooks } from '../lease/shutdown-hooks.ts';
+import { type Eventual, valuesOf } from '../rx/body.ts';
 import { onAbort } from '../timing/abort.ts';
 import { Slices } from '../timing/slices.ts';
-import { warnIfObservable } from '../warn-if-observable.ts';
 import { warnIfStuck } from '../warn-if-stuck.ts';
 import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';
 import { type Delivery, DeliveryQueue, type ResyncDelivery } from './delivery.ts';
@@ -47,13 +47,15 @@ export interface ConsumeOptions {
 }
 
 /**
- * Returns the operations to commit together with the cursor, or undefined if there are none. `signal` is aborted when the
- * consumer is stopped; after that, nothing is written.
+ * Returns the operations to commit together with the cursor, or undefined if there are none. If it returns an Observable, the
+ * operations of all emissions are committed when that completes. `signal` is aborted when the consumer is stopped; after that, nothing
+ * is written.
  */
 export type ConsumeBody = (
   delivery: Delivery,
   signal: AbortSignal,
-) => Promise<readonly Operation[] | undefined> | readonly Operation[] | undefined;
+  // biome-ignore lint/suspicious/noConfusingVoidType: a pipe of functions that return nothing emits void
+) => Eventual<readonly Operation[] | undefined | void> | readonly Operation[] | undefined;
 
 /** Number of queued events above which the server is held back. */
 const waitingMax = 1_000;
@@ -197,14 +199,16 @@ export class Consumer {
   }
 
   async #callBody(delivery: Delivery): Promise<readonly Operation[]> {
-    const { runtime } = this.#source.engine;
+    const { engine } = this.#source;
     const { signal } = this.#life;
     const subject = `the handler of consume with the cursor ${this.#cursor.name}`;
-    const onEnd = warnIfStuck(runtime, subject, { signal });
+    const onEnd = warnIfStuck(engine.runtime, subject, { signal });
     try {
-      const operations = warnIfObservable(runtime.log, subject, await this.#body(delivery, signal)) ?? [];
-      if (Symbol.iterator in Object(operations)) return operations;
-      throw invalidArgument(`${subject} must return a list of operations, or nothing`);
+      const lists = await valuesOf(await this.#body(delivery, signal), () => [engine.closed]);
+      return lists.flatMap((list) => {
+        if (Symbol.iterator in Object(list ?? [])) return [...((list ?? []) as Iterable<Operation>)];
+        throw invalidArgument(`${subject} must return or emit a list of operations, or nothing`);
+      });
     } finally {
       onEnd();
     }

@@ -1,9 +1,9 @@
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
+import { resultOf } from '../rx/body.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { pause } from '../timing/wait-until.ts';
-import { warnIfObservable } from '../warn-if-observable.ts';
 import { assertGuards, type Comparison } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { type Found, StmAttempt } from './stm-attempt.ts';
@@ -61,7 +61,7 @@ export async function runStm<T>(
     limit.check();
     const attempt = new StmAttempt(source, prefix, { isolation, guards, once }, limit, found);
     try {
-      const result = warnIfObservable(engine.runtime.log, 'the body of stm', await body(attempt));
+      const result = (await resultOf(await body(attempt), () => [engine.closed])) as T;
       found = await attempt.commit();
       if (found === undefined) return result;
     } catch (error) {

@@ -11,6 +11,7 @@ import type { StmTransaction } from '../kv/stm-transaction.ts';
 import { copyOf, copyOfBytes, type Key, typeOf, type Value } from '../kv/text.ts';
 import type { Txn } from '../kv/txn.ts';
 import type { Namespace } from '../namespace.ts';
+import { type BodyResult, resultOf, type TypedBody } from '../rx/body.ts';
 import { waitUntil } from '../timing/wait-until.ts';
 import { type Policy, PolicyCall } from './policy-call.ts';
 
@@ -97,14 +98,17 @@ export class PolicyView<Fallback = never> {
   }
 
   /** Runs a software transaction as one call of the policy. If `body` throws an error of your own, the call rejects with it at once. */
+  stm<Returned>(body: TypedBody<StmTransaction, Returned>, options?: StmOptions): Promise<BodyResult<Returned>>;
+  stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
     return this.write(options, (rest) => {
+      const run = async (tx: StmTransaction): Promise<T> => (await resultOf(await body(tx), () => [this.plain.context?.closed])) as T;
       // A timeout does not wait for a slow body. With its signal aborted, that attempt can no longer commit.
       const untilAborted = (tx: StmTransaction): Promise<T> =>
         waitUntil<T>(
           this.plain,
           { signal: rest.signal },
-          (resolve, reject) => void new Promise<T>((settle) => settle(body(tx))).then(resolve, reject),
+          (resolve, reject) => void run(tx).then(resolve, reject),
           (signal) => {
             throw cancelled('the call', signal);
           },

@@ -1,9 +1,9 @@
-import { isConclaveError } from '../errors/conclave-error.ts';
+import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
 import type { Lease } from '../lease/lease.ts';
+import { isWork, notGenerator, resultOf } from '../rx/body.ts';
 import { onAbort } from '../timing/abort.ts';
 import { waitUntil } from '../timing/wait-until.ts';
-import { warnIfObservable } from '../warn-if-observable.ts';
 import { warnIfStuck } from '../warn-if-stuck.ts';
 import { Hold, type HoldHost } from './hold.ts';
 import type { SessionLease } from './session-lease.ts';
@@ -22,7 +22,7 @@ export interface Establishing {
  * result, which is called on release. When a lease ends, its keys are deleted anyway.
  *
  * It should resolve when the result is in place. Start lasting work, such as an election campaign, without awaiting it. A
- * retryable error repeats the call; any other error sets the state `failed`.
+ * retryable error repeats the call; any other error sets the state `failed`. So does returning an Observable.
  */
 export type Establish = (establishing: Establishing) => Promise<undefined | (() => Promise<void>)>;
 
@@ -85,7 +85,7 @@ export class HeldFunction extends Hold {
   /** @internal */
   protected async remove(): Promise<boolean> {
     try {
-      warnIfObservable(this.host.engine.runtime.log, `the cleanup of ${this.#subject}`, await this.#takeAway?.());
+      await this.#cleanUp(this.#takeAway);
       return true;
     } catch (error) {
       if (isOwnTimeout(error)) return false;
@@ -110,11 +110,19 @@ export class HeldFunction extends Hold {
     const { runtime } = this.host.engine;
     const onEnd = warnIfStuck(runtime, this.#subject, { signal: establishing.signal });
     try {
-      const takeAway = warnIfObservable(runtime.log, this.#subject, await this.#establish(establishing));
+      const takeAway = notGenerator(await this.#establish(establishing));
+      if (isWork(takeAway))
+        throw invalidArgument(
+          `${this.#subject} returned an Observable, which does not show when its result is in place: await lastValueFrom(observable) instead`,
+        );
       return typeof takeAway === 'function' ? takeAway : undefined;
     } finally {
       onEnd();
     }
+  }
+
+  async #cleanUp(takeAway: (() => unknown) | undefined): Promise<void> {
+    await resultOf(await takeAway?.(), () => [this.host.engine.closed]);
   }
 
   async #holds(guards: readonly Comparison[]): Promise<boolean> {
@@ -128,7 +136,7 @@ export class HeldFunction extends Hold {
   /** Removes the result of a call that was released before it finished. Otherwise it would stay as long as the session. */
   #onLate(takeAway: (() => Promise<void>) | undefined, lease: Lease): void {
     if (!this.isReleased || takeAway === undefined || lease.state !== 'held') return;
-    takeAway().catch((error: unknown) => {
+    this.#cleanUp(takeAway).catch((error: unknown) => {
       this.host.engine.runtime.log.warn(
         { err: error },
         'the result of a session function could not be removed; it is removed when the lease ends',

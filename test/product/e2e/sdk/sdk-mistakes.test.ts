@@ -1,8 +1,9 @@
 // Tests of what the SDK says about a program's own mistakes, in virtual time.
 import { once } from 'node:events';
-import { type Client, prefix } from '@conclave/sdk';
+import { type Client, prefix, put, withPolicy } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
-import { of, Subject } from 'rxjs';
+import { noop } from 'cockatiel';
+import { concat, defer, type Observable, of, throwError } from 'rxjs';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 
 let c: TestCluster;
@@ -18,20 +19,45 @@ beforeEach(async () => {
 afterEach(() => c.close());
 
 describe('a function that returns an Observable', () => {
-  const body = (): never => of(1) as never;
-
-  test.for<[string, () => Promise<unknown>]>([
-    ['stm', () => client.stm(body)],
-    ['hold', async () => await (await client.session()).hold(body).placed()],
-    ['consume', () => client.consume(prefix('a/'), { cursor: 'cursor' }, body).catch(() => undefined)],
-  ])('causes a warning in %s', async ([, call]) => {
-    await c.run(call);
-    expect(warnings).toEqual([expect.stringContaining('firstValueFrom')]);
+  test('is refused by hold, which runs none of it', async () => {
+    const work = defer(() => client.put('a', ''));
+    const placed = c.run(async () => await (await client.session()).hold(async () => work as never).placed());
+    await expect(placed).rejects.toMatchObject({ message: expect.stringContaining('lastValueFrom') });
+    expect(await c.run(client.get('a'))).toBeUndefined();
   });
 
-  test('causes no warning for a watch, a Subject, or another object with subscribe', async () => {
-    for (const result of [client.watch('a'), new Subject(), { subscribe() {} }]) await c.run(client.stm(() => result));
-    expect(warnings).toEqual([]);
+  test('runs as the cleanup of a hold', () =>
+    c.run(async () => {
+      const hold = (await client.session()).hold(async () => () => defer(() => client.put('cleaned', '')) as never);
+      await hold.placed();
+      await hold.release();
+      expect(await client.get('cleaned')).toBeDefined();
+    }));
+
+  test('has its writes committed by stm, also under a policy', () =>
+    c.run(async () => {
+      for (const store of [client, withPolicy(client, noop)])
+        await store.stm((tx) => defer(async () => tx.put('count', `${Number((await tx.get('count')) ?? 0) + 1}`)));
+      expect((await client.get('count'))?.value).toBe('2');
+    }));
+
+  test('has the operations of all its emissions committed together by consume', async () => {
+    const stop = new AbortController();
+    void client.consume(prefix('a/'), { cursor: 'cursor', signal: stop.signal }, () => of([put('b/1', '')], undefined, [put('b/2', '')]));
+    await c.advance(1_000);
+    stop.abort();
+    const { kvs } = await c.run(client.list(prefix('b/')));
+    const { modRevision } = (await c.run(client.get('cursor')))!;
+    expect(kvs.map((kv) => kv.modRevision)).toEqual([modRevision, modRevision]);
+  });
+
+  test.for<[string, () => unknown]>([
+    ['fails', () => throwError(() => new Error('no'))],
+    ['emits no list', () => of(1)],
+  ])('has nothing committed by consume if it then %s', async ([, rest]) => {
+    const body = () => concat(of([put('b/1', '')]), rest() as Observable<never>);
+    await expect(c.run(client.consume(prefix('a/'), { cursor: 'cursor' }, body))).rejects.toThrow();
+    expect((await c.run(client.list(prefix('')))).kvs).toEqual([]);
   });
 });
 
