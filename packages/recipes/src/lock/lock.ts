@@ -32,7 +32,8 @@ export type LockBody<Result> = (held: Lock) => Promise<Result>;
  * const held = await lock(client, 'jobs/nightly');
  * try {
  *   held.assertHeld(); // also checks the clock
- *   await client.txn().if(held.guard).then(put('report', 'done')).commit();
+ *   const { succeeded } = await client.txn().if(held.guard).then(put('report', 'done')).commit();
+ *   if (!succeeded) throw new Error('the lock was lost');
  * } finally {
  *   await held.release();
  * }

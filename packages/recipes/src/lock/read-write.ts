@@ -46,7 +46,8 @@ const afterWriters: TurnRule = {
  * import { writeLock } from '@conclave/recipes/kit';
  *
  * await writeLock(client, 'catalog', async (held) => {
- *   await client.txn().if(held.guard).then(put('prices/mug', '12')).commit();
+ *   const { succeeded } = await client.txn().if(held.guard).then(put('prices/mug', '12')).commit();
+ *   if (!succeeded) throw new Error('the lock was lost');
  *   await held.downgrade();
  *   console.log((await client.get('prices/mug'))?.value); // 12
  *   held.assertHeld();
@@ -121,7 +122,9 @@ export function readLock<Result>(
  * ```ts
  * import { writeLock } from '@conclave/recipes/kit';
  *
- * await writeLock(client, 'catalog', ({ guard }) => client.txn().if(guard).then(put('prices/mug', '12')).commit());
+ * const write = put('prices/mug', '12');
+ * const { succeeded } = await writeLock(client, 'catalog', ({ guard }) => client.txn().if(guard).then(write).commit());
+ * console.log(succeeded); // true
  * ```
  */
 export function writeLock<Returned>(

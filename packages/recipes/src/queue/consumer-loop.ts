@@ -21,6 +21,7 @@ import {
 } from '@conclave/sdk';
 import { Overdue, onAbort, pause, sharedByCopies, waitUntil } from '@conclave/sdk/internal';
 import { recipeError } from '../core/errors.ts';
+import { toGuard } from '../core/guard.ts';
 import { processOf } from '../core/identity.ts';
 import { atWallTime, later } from '../core/time.ts';
 import type { Consumer, NextState } from './consumer.ts';
@@ -381,7 +382,7 @@ class ConsumerLoop {
     const root = rootOf(this.#consumer.name);
     const token = claim.modRevision;
     const isAlive = key(root + this.#ownKey).createRevision.equals(this.#own.createRevision);
-    const guard = { ...key(root + claim.key).modRevision.equals(token), and: [isAlive] };
+    const guard = toGuard(this.#consumer.client, { ...key(root + claim.key).modRevision.equals(token), and: [isAlive] });
     this.#claims.add(claim.key);
     this.#consumer.attempt({ entry, text: value?.value, token, guard, lease: this.#lease, lost: this.#lost.signal }, (nextState) => {
       this.#finished = [...this.#finished, { claim, nextState }];

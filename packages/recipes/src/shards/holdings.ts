@@ -1,4 +1,5 @@
 import { del, key, type Lease, prefix, txn, type View } from '@conclave/sdk';
+import { toGuard } from '../core/guard.ts';
 import { ResilientView } from '../core/resilient-view.ts';
 import { batchMax, isReadable } from './coordinator.ts';
 import type { Grant, Layout } from './layout.ts';
@@ -77,7 +78,8 @@ export class Holdings {
   }
 
   #begin({ item, kv: { key: name, createRevision: token } }: Grant): Ownership {
-    const ownership = this.#host.own({ item, token, guard: key(name).createRevision.equals(token), lease: this.lease });
+    const guard = toGuard(this.#host.client, key(name).createRevision.equals(token));
+    const ownership = this.#host.own({ item, token, guard, lease: this.lease });
     this.#owned.set(name, ownership);
     if (token > this.#highestToken) this.#highestToken = token;
     this.#releaseAtEnd(ownership, name);

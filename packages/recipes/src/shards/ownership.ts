@@ -11,7 +11,7 @@ export interface Shard {
   readonly token: bigint;
   /**
    * Condition for transactions that holds until the item is released or lost. It still holds while the body ends for a move, so
-   * that the body can save its progress. Valid in the namespace of the group.
+   * that the body can save its progress.
    */
   readonly guard: Comparison;
   /** Aborted when the body must end. The reason is a ConclaveError: `shard-released` if the item is to move, or `shard-lost`. */

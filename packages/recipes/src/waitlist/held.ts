@@ -3,6 +3,7 @@ import { type BodyResult, type Comparison, ConclaveError, isConclaveError, type 
 import { onAbort, resultOf, warnIfStuck, withCaller } from '@conclave/sdk/internal';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { afterBodyBegan, recipeError } from '../core/errors.ts';
+import { toGuard } from '../core/guard.ts';
 import { closedSignalOf } from '../core/offline.ts';
 import { forgetTaken, noteTaken, stackOf } from './holder.ts';
 import { electionKind } from './kind.ts';
@@ -190,8 +191,7 @@ export class Held implements AsyncDisposable {
 
   /**
    * Condition for transactions that holds only while this place is held. It prevents writes that arrive too late, or after the
-   * session of the place was handed over. Its key belongs to the client or namespace that was used to take the place, so it never
-   * holds in a transaction of another namespace.
+   * session of the place was handed over. It works in transactions of every namespace.
    *
    * @throws ConclaveError the same errors as `token`
    * @example
@@ -201,7 +201,7 @@ export class Held implements AsyncDisposable {
    */
   get guard(): Comparison {
     this.assertHeld();
-    return guardOf(this.waiter);
+    return toGuard(this.waiter.client, guardOf(this.waiter));
   }
 
   /**

@@ -145,7 +145,8 @@ export class Lease implements HeldLease, AsyncDisposable {
    * @example
    * ```ts
    * const { lease } = session;
-   * await client.txn().if(...lease.guards, key('claims/7').missing()).then(put('claims/7', 'ours', { lease })).commit();
+   * const claim = client.txn().if(...lease.guards, key('claims/7').missing()).then(put('claims/7', 'ours', { lease }));
+   * console.log((await claim.commit()).succeeded); // true
    * ```
    */
   get guards(): readonly Comparison[] {
