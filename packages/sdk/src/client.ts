@@ -270,7 +270,8 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
   /**
    * Lets the work of this client end before {@link Client.close}. Schedules and consumers start nothing more, `lead` and shards abort
    * their signals and hand over, and the call waits until no body of a job, a lock or a queue is running. A body must therefore not
-   * await it. The client stays usable, so requests in progress can still take locks. Draining cannot be undone.
+   * await it. It also waits for `add` of queues and counters, and `countDown` of latches.
+   * The client stays usable, so requests in progress can still take locks. Draining cannot be undone.
    *
    * A call that waits for a lock or permit with a body gets its turn first, within its own `timeoutMs` and that of the drain. Without
    * a `timeoutMs`, it rejects with `client-closed` once only waiting calls have been left for 3 s.

@@ -16,7 +16,7 @@ import {
 } from '@conclave/sdk';
 import { onAbort, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
-import { beforeClose, quietAtClose } from '../core/closing.ts';
+import { beforeClose, quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError, wrapWithOutcome } from '../core/errors.ts';
 import { processIn, processOf } from '../core/identity.ts';
 import { aBoolean, callRules, callTimeoutMs, OptionTable, requestOf, required, shared, wholeNumber } from '../core/options.ts';
@@ -197,7 +197,11 @@ class StoredLatch implements Latch {
     this.#settings = settings;
   }
 
-  async countDown(participant: string, options: BarrierWaitOptions = {}): Promise<void> {
+  countDown(participant: string, options: BarrierWaitOptions = {}): Promise<void> {
+    return writtenBeforeDrained(this.#client, `a count of ${this.#settings.subject}`, this.#countDown(participant, options));
+  }
+
+  async #countDown(participant: string, options: BarrierWaitOptions): Promise<void> {
     const done = this.#settings.keys.done + toParticipant(participant);
     await this.#commit([txn().if(key(done).missing()).then(put(done, this.#record()))], options);
   }

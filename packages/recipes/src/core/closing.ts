@@ -32,6 +32,11 @@ export function waitBeforeDrained(
   return client.context?.addWork?.(name, nothing, cancel, hasTimeout) ?? nothing;
 }
 
+/** Makes `client.drain()` wait for a write, which its caller may not await. */
+export function writtenBeforeDrained<T>(client: Namespace, name: string, write: Promise<T>): Promise<T> {
+  return write.finally(beforeDrained(client, name));
+}
+
 function nothing(): void {}
 
 /** Limits the search through the causes of an error, which may form a circle. */
@@ -39,7 +44,7 @@ const causesMax = 8;
 
 /**
  * Returns the call of a recipe. If closing the client cuts it short, a caller that waits gets the error, and a call that nobody
- * waits for ends without an unhandled rejection.
+ * waits for ends without an unhandled rejection. Not for a write, whose loss must be reported.
  */
 export function quietAtClose<T>(call: Promise<T>): Promise<T> {
   const result = call.catch((error: unknown) => {

@@ -1,7 +1,7 @@
 import { type Feed, isConclaveError, type Namespace, retry } from '@conclave/sdk';
 import { LiveValue, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
-import { quietAtClose } from '../core/closing.ts';
+import { writtenBeforeDrained } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
 import { offlineClient } from '../core/offline.ts';
 import { assertValue, callRules, callTimeoutMs, OptionTable, requestOf, wholeNumber } from '../core/options.ts';
@@ -85,7 +85,7 @@ export async function counter(client: Namespace | undefined, name: string, optio
     }
   };
   return {
-    add: (amount, given) => quietAtClose(adding(amount, given)),
+    add: (amount, given) => writtenBeforeDrained(client, `an add to the counter "${own}"`, adding(amount, given)),
     async get(given) {
       const limit = requestOf(getOptions.check(given), callTimeoutMs);
       return valueIn(await retry(client, limit, (rest) => client.get(counterKey(own), rest)));

@@ -1,7 +1,7 @@
 import { ConclaveError, type JsonValue, type Namespace } from '@conclave/sdk';
 import { notGenerator, randomId, withCaller } from '@conclave/sdk/internal';
 import { assertClient, hasLoneSurrogate, toName } from '../core/arguments.ts';
-import { quietAtClose } from '../core/closing.ts';
+import { quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { offlineClient } from '../core/offline.ts';
@@ -76,7 +76,7 @@ class OpenQueue<T> implements WorkQueue<T> {
   }
 
   add(value: T, options: QueueAddOptions = {}): Promise<QueueAdded> {
-    return quietAtClose(this.#add(value, options));
+    return writtenBeforeDrained(this.#client, `an add to the queue "${this.name}"`, this.#add(value, options));
   }
 
   consume(first: QueueBody<T> | QueueConsumeOptions, second?: QueueBody<T> | QueueConsumeOptions): Promise<QueueConsumer> {
