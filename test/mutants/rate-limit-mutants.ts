@@ -8,8 +8,8 @@ export const rateLimitMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/recipes/src/rate-limit/ledger.ts',
-        find: 'used: this.#reportedAt(clockMs) + amount,',
-        replace: 'used: Math.min(this.#rate.limit, this.#reportedAt(clockMs) + amount),',
+        find: 'const used = this.#reportedAt(clockMs) + amount;',
+        replace: 'const used = Math.min(this.#rate.limit, this.#reportedAt(clockMs) + amount);',
       },
     ],
     finders: [simulatedWith('rate-limit', 20)],

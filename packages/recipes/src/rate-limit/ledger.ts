@@ -4,6 +4,23 @@ import { etcdStore, type Snapshot, type StoredKey, type Writes } from '../core/k
 import { afterConflict } from '../core/time.ts';
 import { type Bucket, bucketKey, drained, type Rate, readBucket, usedAt } from './bucket.ts';
 
+/** Time after a report for which `take` grants tokens on credit. A reservation stays valid as long after it is due. */
+const creditMs = 1_000;
+
+/** Call of `take`. */
+interface Wish {
+  readonly amount: number;
+  /** Monotonic time at which it gives up. */
+  readonly until: number;
+}
+
+/** Tokens that the store has recorded before their use. */
+interface Reservation {
+  readonly amount: number;
+  /** Monotonic time at which the bucket has room for them. */
+  readonly dueAt: number;
+}
+
 /** Knowledge of one process about the bucket of the fleet, and the tokens that it has yet to report. */
 export class Ledger {
   unreported = 0;
@@ -12,15 +29,20 @@ export class Ledger {
   readonly #client: Namespace;
   readonly #name: string;
   readonly #rate: Rate;
+  readonly #waiting: () => Iterable<Wish>;
+  #lastReport = { at: Number.NEGATIVE_INFINITY, tookMs: 0 };
+  #reservation: Reservation | undefined;
   #known: Pick<Bucket, 'used' | 'clockMs'> | undefined;
   #knownRevision = 0n;
   /** Difference between the clock of the fleet and the monotonic clock. */
   #offsetMs: number;
 
-  constructor(client: Namespace, name: string, rate: Rate) {
+  /** @param waiting - returns the calls that wait, in order */
+  constructor(client: Namespace, { name, limit, perMs }: Rate & { readonly name: string }, waiting: () => Iterable<Wish>) {
     this.#client = client;
     this.#name = name;
-    this.#rate = rate;
+    this.#rate = { limit, perMs };
+    this.#waiting = waiting;
     this.#offsetMs = client.runtime.wall() - client.runtime.monotonic();
   }
 
@@ -29,21 +51,50 @@ export class Ledger {
     return this.#reportedAt(this.#clockMs) + this.unreported;
   }
 
+  /** Whether the last report is recent enough for `take` to go by it. */
+  get hasCredit(): boolean {
+    return this.#ageMs < creditMs;
+  }
+
+  /** Whether a busy process must report now, so that its credit does not end while it waits for the store. */
+  get isCreditEnding(): boolean {
+    return this.#ageMs >= Math.max(creditMs / 2, creditMs - 2 * this.#lastReport.tookMs);
+  }
+
+  /** Uses the reservation and returns 0, or returns the time until it is due. Returns undefined if none covers the amount. */
+  takeReserved(amount: number): number | undefined {
+    const reservation = this.#reservationFor(amount);
+    if (reservation === undefined) return undefined;
+    const delayMs = Math.max(0, Math.ceil(reservation.dueAt - this.#client.runtime.monotonic()));
+    if (delayMs === 0) this.#reservation = undefined;
+    return delayMs;
+  }
+
   async read(options: RequestOptions): Promise<void> {
     this.#learn(await this.#client.get(bucketKey(this.#name), options));
   }
 
-  /** Adds the unreported tokens to the bucket. After an error they stay unreported, even if the write was applied. */
+  /**
+   * Adds the unreported tokens to the bucket. After an error they stay unreported, even if the write was applied. Without credit, also
+   * reserves tokens for the first waiting call, if they are due before it gives up.
+   */
   async report(options: RequestOptions, onLostRace?: () => void): Promise<void> {
     const client = this.#client;
     const target = bucketKey(this.#name);
+    const startedAt = client.runtime.monotonic();
     let amount = 0;
+    let reservation: Reservation | undefined;
     let written = this.#known;
     const plan = ({ keys }: Snapshot): Writes => {
       this.#learn(keys.get(target));
       const clockMs = this.#clockMs;
       amount = this.unreported;
-      written = { used: this.#reportedAt(clockMs) + amount, clockMs };
+      const used = this.#reportedAt(clockMs) + amount;
+      const [first] = this.#waiting();
+      const mustReserve = first !== undefined && !this.hasCredit && this.#reservationFor(first.amount) === undefined;
+      reservation = mustReserve ? this.#reserve(first, used) : undefined;
+      if (mustReserve && reservation === undefined && amount === 0) return new Map();
+      written = { used: used + (reservation?.amount ?? 0), clockMs };
       const bucket: Bucket = { ...this.#rate, ...written, wallMs: client.runtime.wall() };
       return new Map([[target, JSON.stringify(bucket)]]);
     };
@@ -52,9 +103,31 @@ export class Ledger {
       return afterConflict(client.runtime, conflicts);
     };
     const swap = { subject: `the rate limit "${this.#name}"`, targets: [target], plan, onConflict };
-    this.#knownRevision = await compareAndSwap(etcdStore(client), swap, options);
+    const revision = await compareAndSwap(etcdStore(client), swap, options);
+    if (revision === 0n) return;
+    this.#knownRevision = revision;
     this.#known = written;
     this.unreported -= amount;
+    const at = client.runtime.monotonic();
+    this.#lastReport = { at, tookMs: at - startedAt };
+    if (reservation !== undefined) this.#reservation = { amount: reservation.amount, dueAt: Math.max(reservation.dueAt, at) };
+  }
+
+  #reserve({ amount, until }: Wish, used: number): Reservation | undefined {
+    const { limit, perMs } = this.#rate;
+    const delayMs = ((used + amount - limit) * perMs) / limit;
+    const dueAt = this.#client.runtime.monotonic() + delayMs;
+    return delayMs <= 0 || dueAt < until ? { amount, dueAt } : undefined;
+  }
+
+  #reservationFor(amount: number): Reservation | undefined {
+    const reservation = this.#reservation;
+    if (reservation === undefined || amount > reservation.amount) return undefined;
+    return this.#client.runtime.monotonic() < reservation.dueAt + creditMs ? reservation : undefined;
+  }
+
+  get #ageMs(): number {
+    return this.#client.runtime.monotonic() - this.#lastReport.at;
   }
 
   get #clockMs(): number {

@@ -31,11 +31,13 @@ export interface LimiterSettings extends Rate {
 
 interface Waiter {
   readonly amount: number;
+  /** Monotonic time at which it gives up. */
+  readonly until: number;
   resolve(): void;
   reject(error: unknown): void;
 }
 
-/** Grants tokens on credit, and reports them in batches. A strict one reserves them first. */
+/** Grants tokens on credit, and reports them in batches. `take` has them recorded first if the limit is strict, or the process was idle. */
 export class Limiter {
   readonly live: LiveValue<RateLimitState> = new LiveValue<RateLimitState>({ isSynced: true, issues: [] });
   readonly #client: Namespace;
@@ -56,9 +58,7 @@ export class Limiter {
     this.#client = client;
     this.#settings = settings;
     this.#lifetime = new Lifetime(`the rate limit "${settings.name}"`, () => this.#shutDown());
-    this.#ledger = settings.isStrict
-      ? new SlidingWindow(client, settings, () => this.#waiters)
-      : new Ledger(client, settings.name, { limit: settings.limit, perMs: settings.perMs });
+    this.#ledger = new (settings.isStrict ? SlidingWindow : Ledger)(client, settings, () => this.#waiters);
   }
 
   async open({ timeoutMs, signal, lazy }: StartOptions): Promise<void> {
@@ -72,14 +72,18 @@ export class Limiter {
 
   tryTake(amount: number): boolean {
     this.#lifetime.signal.throwIfAborted();
-    return this.#waiters.size === 0 && this.#takeOrDelay(amount) === 0;
+    if (this.#waiters.size > 0 && !this.#fitsBehindWaiters(amount)) return false;
+    return this.#takeOrDelay(amount, true) === 0;
   }
 
   async take(amount: number, timeoutMs: number | undefined, signal: AbortSignal | undefined): Promise<void> {
-    if (signal?.aborted !== true && this.tryTake(amount)) return;
+    if (signal?.aborted !== true) {
+      this.#lifetime.signal.throwIfAborted();
+      if (this.#waiters.size === 0 && this.#takeOrDelay(amount) === 0) return;
+    }
     const isImpatient = timeoutMs === 0;
     const start = (resolve: () => void, reject: Waiter['reject']): (() => void) => {
-      const waiter = { amount, resolve, reject };
+      const waiter = { amount, until: this.#client.runtime.monotonic() + (timeoutMs ?? Number.POSITIVE_INFINITY), resolve, reject };
       this.#waiters.add(waiter);
       if (isImpatient) this.#impatient.add(waiter);
       if (this.#waiters.size === 1 || isImpatient) this.#serve();
@@ -111,19 +115,35 @@ export class Limiter {
     if (wasSynced && this.#ledger.unreported > 0) await this.#ledger.report({ deadlineMs: patienceMs }).catch(() => undefined);
   }
 
-  /** Takes tokens and returns 0, or returns the time until they can be taken. Infinity means until the store answers. */
-  #takeOrDelay(amount: number): number {
+  /** Returns whether the batch and the bucket have room for the waiters too, who then wait only for the store to record their tokens. */
+  #fitsBehindWaiters(amount: number): boolean {
+    const ledger = this.#ledger;
+    if (ledger instanceof SlidingWindow) return false;
+    let room = Math.min(this.#settings.batch - ledger.unreported, this.#settings.limit - ledger.used) - amount;
+    for (const waiter of this.#waiters) {
+      room -= waiter.amount;
+      if (room < 0) return false;
+    }
+    return true;
+  }
+
+  /**
+   * Takes tokens and returns 0, or returns the time until they can be taken. Infinity means until the store answers.
+   *
+   * @param isTry - takes them on credit, however old the last report is
+   */
+  #takeOrDelay(amount: number, isTry = false): number {
     const ledger = this.#ledger;
     const { limit, perMs, batch } = this.#settings;
     if (ledger instanceof SlidingWindow) return this.#takeStrictly(ledger, amount);
-    if (ledger.unreported + amount > batch) {
-      this.#report();
-      return this.live.value.isSynced ? Number.POSITIVE_INFINITY : this.#takeOffline(amount);
-    }
+    const reservedMs = isTry ? undefined : ledger.takeReserved(amount);
+    if (reservedMs !== undefined) return reservedMs;
+    if (ledger.unreported + amount > batch) return this.#askStore(amount);
     const excess = ledger.used + amount - limit;
     if (excess > 0) return Math.ceil((excess * perMs) / limit);
+    if (!isTry && !ledger.hasCredit) return this.#askStore(amount);
     ledger.unreported += amount;
-    if (ledger.unreported >= batch / 2) this.#report();
+    if (ledger.unreported >= batch / 2 || (!isTry && ledger.isCreditEnding)) this.#report();
     return 0;
   }
 
@@ -131,7 +151,10 @@ export class Limiter {
     if (window.take(amount)) return 0;
     window.endReservation();
     const delayMs = window.delayMs(amount);
-    if (delayMs > 0) return delayMs;
+    return delayMs > 0 ? delayMs : this.#askStore(amount);
+  }
+
+  #askStore(amount: number): number {
     this.#report();
     return this.live.value.isSynced ? Number.POSITIVE_INFINITY : this.#takeOffline(amount);
   }
@@ -181,7 +204,8 @@ export class Limiter {
   }
 
   #noRoom(timeoutMs: number | undefined): ConclaveError {
-    const why = this.live.value.isSynced ? 'the fleet asks for more than the limit' : 'the store is down';
+    const cause = this.#reporting === undefined ? 'the fleet asks for more than the limit' : 'the store has not recorded the tokens yet';
+    const why = this.live.value.isSynced ? cause : 'the store is down';
     const message = `the rate limit "${this.#settings.name}" had no room within ${timeoutMs} ms: ${why}`;
     return recipeError('rate-limit-timeout', message, this.#trouble);
   }

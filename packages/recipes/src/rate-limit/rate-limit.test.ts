@@ -36,7 +36,8 @@ test('reports its last tokens when it closes', async () => {
   await using c = await cluster({ size: 1 });
   const client = await c.client();
   const first = await c.run(rateLimit(client, 'mail', slow));
-  await first.take(3);
+  await c.run(first.take());
+  await first.take(2);
   await c.run(first.close());
   expect(takeAll(await c.run(rateLimit(client, 'mail', slow)))).toBe(7);
 });
@@ -120,6 +121,103 @@ test('holds a greedy fleet to its limit, shares it, and makes a few calls for ea
   expect(sum).toBeLessThanOrEqual(100 * 11 + 3 * 20);
   expect(Math.min(...taken)).toBeGreaterThan(200);
   expect(calls.length).toBeLessThan(sum / 4);
+});
+
+test.for([0, 1_000])('holds a small limit in a fleet of idle processes that take %i ms after each other', async (gapMs) => {
+  await using c = await cluster({ size: 1 });
+  let granted = 0;
+  const fleet = [];
+  for (let at = 0; at < 11; at++) fleet.push(await c.run(rateLimit(await c.client(), 'sms', { limit: 5, perMs: 60_000 })));
+  for (const limit of fleet) {
+    void limit.take().then(() => granted++);
+    if (gapMs > 0) await c.advance(gapMs);
+  }
+  await c.advance(11_500 - 11 * gapMs);
+  expect(granted).toBe(5);
+  await c.advance(12_000);
+  expect(granted).toBe(6);
+  await c.advance(61_000);
+  expect(granted).toBe(11);
+});
+
+test.for([
+  ['a timeout', () => ({ timeoutMs: 1_000 })],
+  ['a signal', (abortLater: () => AbortSignal) => ({ signal: abortLater() })],
+] as const)('keeps the rate of an overloaded fleet whose calls give up by %s', async ([, optionsOf]) => {
+  await using c = await cluster({ size: 1 });
+  const abortLater = (): AbortSignal => {
+    const controller = new AbortController();
+    c.runtime.timer(1_000, () => controller.abort());
+    return controller.signal;
+  };
+  const fleet = [];
+  for (let at = 0; at < 12; at++) fleet.push(await c.run(rateLimit(await c.client(), 'sms', { limit: 5, perMs: 60_000 })));
+  let granted = 0;
+  for (let second = 0; second < 300; second += 2) {
+    for (const limit of fleet) void Promise.allSettled([limit.take(1, optionsOf(abortLater)).then(() => granted++)]);
+    await c.advance(2_000);
+  }
+  expect(granted).toBeGreaterThanOrEqual(27);
+  expect(granted).toBeLessThanOrEqual(30);
+});
+
+test('counts the token of a script that dies at once', async () => {
+  await using c = await cluster({ size: 1 });
+  const script = await c.client();
+  await c.run((await c.run(rateLimit(script, 'mail', slow))).take());
+  c.crash(script);
+  expect(takeAll(await c.run(rateLimit(await c.client(), 'mail', slow)))).toBe(9);
+});
+
+test('never makes a busy process wait for a store that is 150 ms away', async () => {
+  await using c = await cluster({ size: 1, delayMs: [75, 75] });
+  const limit = await c.run(rateLimit(await c.client(), 'mail', { limit: 100_000, perMs: 1_000 }));
+  await c.run(limit.take());
+  let granted = 0;
+  for (let asked = 1; asked <= 500; asked++) {
+    void limit.take().then(() => granted++);
+    await c.advance(10);
+    expect(granted).toBe(asked);
+  }
+});
+
+test('serves an idle process beside greedy ones that keep the bucket in debt', async () => {
+  await using c = await cluster({ size: 1 });
+  const stop = new AbortController();
+  const loops = [];
+  for (let at = 0; at < 5; at++) {
+    const limit = await c.run(rateLimit(await c.client(), 'mail', rate));
+    const loop = async (): Promise<void> => {
+      for (;;) await limit.take(1, { signal: stop.signal });
+    };
+    loops.push(loop().catch(() => undefined));
+  }
+  const idle = await c.run(rateLimit(await c.client(), 'mail', rate));
+  for (let round = 0; round < 5; round++) {
+    await c.advance(2_000);
+    await expect(c.run(idle.take(1, { timeoutMs: 1_500 }))).resolves.toBeUndefined();
+  }
+  stop.abort();
+  await Promise.all(loops);
+});
+
+test('lets tryTake have the rest of the batch while take waits for the store', async () => {
+  await using c = await cluster({ size: 1 });
+  const limit = await c.run(rateLimit(await c.client(), 'mail', rate));
+  const taking = limit.take(3);
+  expect(takeAll(limit)).toBe(7);
+  await c.run(taking);
+});
+
+test.for([
+  { offlineLimit: 0, ended: 'rate-limit-timeout' },
+  { offlineLimit: 1, ended: undefined },
+])('with the offlineLimit $offlineLimit, take of an idle process ends with $ended in an outage', async ({ offlineLimit, ended }) => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client({ log: false });
+  const limit = await c.run(rateLimit(client, 'mail', { ...rate, offlineLimit }));
+  c.isolate(client);
+  expect(await c.run(limit.take(1, { timeoutMs: 5_000 }).catch(({ code }) => code))).toBe(ended);
 });
 
 test('never refuses a light user, writes once for half a batch, and calls nothing while idle', async () => {

@@ -55,14 +55,15 @@ export interface RateLimit extends AsyncDisposable {
   /** Emits the current state, then each change. Completes when the rate limit is closed. */
   status(): Feed<RateLimitState>;
   /**
-   * Takes tokens if there is room and no call of `take` waits. Never waits for the store.
+   * Takes tokens if there is room, also for the calls of `take` that wait. Never waits for the store.
    *
    * @param amount - from 1 to `batch`. Default: 1.
    * @throws ConclaveError `invalid-argument`; `cancelled` or `client-closed` once it is closed
    */
   tryTake(amount?: number): boolean;
   /**
-   * Waits until there is room, and takes tokens. The calls of one object are served in order.
+   * Waits until there is room, and takes tokens. The calls of one object are served in order. Also waits until the store has
+   * recorded the tokens, unless this object has reported to it within the last second.
    *
    * @param amount - from 1 to `batch`. Default: 1.
    * @throws ConclaveError `rate-limit-timeout`, `cancelled`, `client-closed`, `invalid-argument`
