@@ -31,8 +31,8 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: any
  *
  * @param pattern - minute, hour, day of month, month, day of week; with six fields, the first one is seconds, and a seventh is the
  * year. Or one time, as a `Date` or as text such as `2030-01-31T03:00:00`. Or a {@link ScheduleInterval}
- * @throws ConclaveError `invalid-argument` for an invalid pattern, interval or time zone, `permission-denied`, and other errors that a
- * retry cannot fix. Starts also if the store is down or full
+ * @throws ConclaveError `invalid-argument` for an invalid or ambiguous pattern, an invalid interval or time zone, `permission-denied`,
+ * and other errors that a retry cannot fix. Starts also if the store is down or full
  * @example
  * ```ts
  * const options = { timezone: 'Europe/Berlin', missed: 'last', retries: 3, timeLimitMs: 600_000 } as const;
@@ -91,8 +91,7 @@ async function open(
   const client = given ?? (await offlineClient());
   const timetable = await Timetable.load(pattern, client.runtime);
   const difference = differenceFromCron(pattern.pattern);
-  if (difference !== undefined)
-    client.runtime.log.warn({ code: 'CONCLAVE_JOB_AMBIGUOUS', job: name }, `the schedule ${name}: ${difference}`);
+  if (difference !== undefined) throw invalidArgument(`the schedule "${name}" is ambiguous: ${difference}`);
   const lifetime = new Lifetime(`the job "${name}"`, () => runner.stopped());
   const job = new LocalJob({ client, lifetime, name, pattern, timetable, settings, body: notGenerator(body) as ScheduleBody });
   const runner: Runner = settings.fixed === undefined ? new FleetRunner(job) : new FixedRunner(job);

@@ -1,6 +1,9 @@
+import { schedule } from '@conclave/recipes';
 import { VirtualRuntime } from '@conclave/testing';
 import { expect, test } from 'vitest';
-import { differenceFromCron, Timetable } from './timetable.ts';
+import { Timetable } from './timetable.ts';
+
+const open = (pattern: string) => schedule(undefined, 'job', pattern, { fixed: [] }, () => undefined).then((job) => job.close());
 
 async function countDays(pattern: string): Promise<number> {
   const timetable = await Timetable.load({ pattern, timezone: 'UTC' }, new VirtualRuntime());
@@ -13,13 +16,15 @@ test.each([
   ['0 3 */1 * 1', 4],
   ['0 0 3 */2 * 1', 2],
   ['0 3 1-7 * */7', 1],
-])('warns of %s, with one form for the days of cron and one for its own', async (pattern, cronDays) => {
-  const [, both, either] = /write "(.*)" for both, or "(.*)" for one/.exec(differenceFromCron(pattern) ?? '') ?? [];
+])('refuses %s, with one form for the days of cron and one for its own', async (pattern, cronDays) => {
+  const error = await open(pattern).catch((thrown) => thrown);
+  expect(error).toMatchObject({ code: 'invalid-argument' });
+  const [, both, either] = /write "(.*)" for both, or "(.*)" for one/.exec(error.message) ?? [];
   expect(await countDays(both!)).toBe(cronDays);
   expect(await countDays(either!)).toBe(await countDays(pattern));
-  for (const form of [both!, either!]) expect(differenceFromCron(form)).toBeUndefined();
+  for (const form of [both!, either!]) await open(form);
 });
 
-test.each(['0 3 */2 * *', '0 3 * * */2', '0 3 1,15 * 5', '*/5 * * * * *', '@daily'])('does not warn of %s', (pattern) => {
-  expect(differenceFromCron(pattern)).toBeUndefined();
+test.each(['0 3 */2 * *', '0 3 * * */2', '0 3 1,15 * 5', '*/5 * * * * *', '@daily'])('accepts %s', async (pattern) => {
+  await expect(open(pattern)).resolves.toBeUndefined();
 });

@@ -92,7 +92,7 @@ export class Timetable {
 }
 
 /**
- * Returns a warning for a pattern that a crontab runs on other days. If one field of days begins with a star, cron needs both
+ * Returns the objection to a pattern that a crontab runs on other days. If one field of days begins with a star, cron needs both
  * fields to match. Here, that holds only for a star alone.
  */
 export function differenceFromCron(pattern: string): string | undefined {
@@ -107,5 +107,5 @@ export function differenceFromCron(pattern: string): string | undefined {
     [...fields.slice(0, dayAt), days, fields[dayAt + 1], weekdays, ...fields.slice(dayAt + 3)].join(' ');
   const both = written(day, `+${weekday}`);
   const either = written(day.replace(/^\*/, '1-31'), weekday.replace(/^\*/, '0-6'));
-  return `"${pattern}" runs when one of its fields of days matches, but in a crontab only when both do: write "${both}" for both, or "${either}" for one`;
+  return `a crontab runs "${pattern}" when both fields of days match, and Conclave up to 0.8.0 ran it when one did: write "${both}" for both, or "${either}" for one`;
 }
