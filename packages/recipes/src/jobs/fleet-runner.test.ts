@@ -17,6 +17,7 @@ const denial = {
 };
 
 let runtime: VirtualRuntime;
+let client: Client;
 let operator: Client;
 /** Runs at midnight, so only a test makes it read. */
 let job: Schedule;
@@ -59,7 +60,7 @@ beforeEach(async () => {
   const warnings = captureWarnings();
   const network = loopback({ runtime });
   const server = await runtime.run(startServer({ name: 'store', runtime, network, log: false }));
-  const client = await runtime.run(connect({ endpoints: 'store', runtime, transport: (address) => tapped(network.transport(address)) }));
+  client = await runtime.run(connect({ endpoints: 'store', runtime, transport: (address) => tapped(network.transport(address)) }));
   operator = await runtime.run(connect({ endpoints: 'store', runtime, transport: network.transport }));
   job = await runtime.run(schedule(client, 'job', '0 0 * * *', () => undefined));
   await runtime.advance(1_000);
@@ -72,9 +73,20 @@ beforeEach(async () => {
 
 const issues = (): string[] => job.state.issues.map(({ code }) => code);
 
-test('goes on with the keys that remain when its role is narrowed', async () => {
+test('is blocked while its role is narrowed, and follows pauses again afterwards', async () => {
   link.denied = 'schedule/control/';
   await runtime.advance(65_000);
+  expect(job.state).toMatchObject({ isSynced: false, issues: [{ code: 'CONCLAVE_JOB_BLOCKED' }] });
+  link = {};
+  await runtime.advance(10_000);
+  await runtime.run(operations(operator).jobs.pause('job'));
+  await runtime.advance(100);
+  expect(job.state).toMatchObject({ isSynced: true, issues: [], pause: { reason: null } });
+});
+
+test('goes on with the keys that it may use if its role is narrow from the start', async () => {
+  link.denied = 'schedule/control/';
+  job = await runtime.run(schedule(client, 'narrow', '0 0 * * *', () => undefined));
   expect(issues()).toEqual(['CONCLAVE_JOB_LIMITED']);
   expect(job.state.isSynced).toBe(true);
 });

@@ -76,6 +76,8 @@ export class JobStore {
   readonly #init: JobStoreInit;
   /** Set to the error if the user may use only the record and the queue, which are the keys of version 0.1.0. */
   limitedBy: unknown;
+  /** Set once the user could use all keys. A later denial then blocks the job, which would otherwise go on and ignore pauses. */
+  #hadAllKeys = false;
 
   constructor(init: JobStoreInit) {
     this.#init = init;
@@ -98,9 +100,10 @@ export class JobStore {
         options,
       );
       this.limitedBy = undefined;
+      this.#hadAllKeys = true;
       return reading;
     } catch (error) {
-      if (!isConclaveError(error, 'permission-denied')) throw error;
+      if (this.#hadAllKeys || !isConclaveError(error, 'permission-denied')) throw error;
       const reading = await this.#read(this.#lists(false, true), needed, options);
       this.limitedBy = error;
       return reading;
