@@ -179,11 +179,17 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
     const { client } = this.#parts;
     // Without a store, the job is only checked.
     const open = (): Promise<Schedule> => schedule(client, name, pattern, body, client === undefined ? { ...options, fixed: [] } : options);
-    await this.#whenReady(async () => {
-      const { signal } = this.#working;
+    const start = async (signal: AbortSignal): Promise<void> => {
       const opened = await open();
       if (signal.aborted) await opened.close();
       else if (this.#repeatable !== undefined) signal.addEventListener('abort', () => void opened.close());
+    };
+    let started: Promise<void> | undefined;
+    await this.#whenReady(() => {
+      const next = start.bind(undefined, this.#working.signal);
+      // After a failed start of the application, the earlier schedule may still be opening, and hold the name.
+      started = started?.then(next, next) ?? next();
+      return started;
     });
   }
 

@@ -182,7 +182,7 @@ describe('NestJS', () => {
     expect([await leader(client, 'mailer'), terms.map(({ signal }) => signal.aborted)]).toEqual([undefined, [true]]);
   });
 
-  test('warns of subclasses that share an inherited job, and runs an override only as it is declared', async () => {
+  test('refuses subclasses that share an inherited job, and runs an override only as it is declared', async () => {
     class Job {
       @Scheduled('sync', '0 3 * * *')
       work(): void {}
@@ -191,8 +191,22 @@ describe('NestJS', () => {
       @Scheduled('own', '0 4 * * *')
       override work(): void {}
     }
-    await (await create([class Orders extends Job {}, class Invoices extends Job {}, Own])).init();
-    expect(logged).toEqual([expect.stringContaining('Orders.work and Invoices.work both declare the job "sync"')]);
+    const shared = await create([class Orders extends Job {}, class Invoices extends Job {}]);
+    await expect(shared.init()).rejects.toThrow('Orders.work and Invoices.work both declare the job "sync"');
+    await (await create([class Orders extends Job {}, Own])).init();
+    expect(logged).toEqual([]);
+  });
+
+  test('starts the job of a provider that two modules list', async () => {
+    class Job {
+      @Scheduled('sync', '0 3 * * *')
+      work(): void {}
+    }
+    const imports = [ConclaveModule.forRoot(base), { module: class Orders {}, providers: [Job] }];
+    const app = (await Test.createTestingModule({ imports, providers: [Job] }).compile()).createNestApplication();
+    onTestFinished(() => app.close());
+    await app.init();
+    expect((await operations(client).jobs.list()).jobs).toMatchObject([{ name: 'sync' }]);
   });
 
   test('gives the health check of a leader its instance, and ends the leadership when it fails', async () => {

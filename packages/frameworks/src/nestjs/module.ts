@@ -19,7 +19,7 @@ import { type ConclaveOptions, type FixedValues, servicesOf } from '../options.t
 import type { NodeServer } from '../requests.ts';
 import { dutiesOf } from './decorators.ts';
 import { followStart } from './follow-start.ts';
-import { warnOfIdleMethods } from './idle-methods.ts';
+import { checkMethods } from './idle-methods.ts';
 import { tokens } from './injection.ts';
 
 /** Options of {@link ConclaveModule.forRootAsync}. */
@@ -167,10 +167,10 @@ class Hooks {
     // From NestJS 12 on, an application with a server has one hook that runs before all others.
     const isHooked = Boolean(http.httpAdapter) && this.#drainBefore(http.httpAdapter, 'beforeClose');
     const instances = this.#instances();
-    warnOfIdleMethods(this.#modules, conclave.life === undefined ? nestLogger() : conclave.client.runtime.log);
+    const copies = checkMethods(this.#modules, conclave.life === undefined ? nestLogger() : conclave.client.runtime.log);
     for (const instance of instances) {
       if (!isHooked && instance !== this) this.#drainBefore(instance, 'onModuleDestroy');
-      for (const duty of dutiesOf(instance)) await duty.start(conclave, instance);
+      for (const duty of dutiesOf(instance)) if (!(duty.isJob && copies.has(instance))) await duty.start(conclave, instance);
     }
     http.listen$.subscribe(
       () => void conclave.listening(http.httpAdapter.getHttpServer() as NodeServer, http.httpAdapter.getInstance<object>()),

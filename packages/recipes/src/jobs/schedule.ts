@@ -1,5 +1,5 @@
 import type { Feed, Namespace } from '@conclave/sdk';
-import { notGenerator } from '@conclave/sdk/internal';
+import { notGenerator, sharedByCopies } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
@@ -7,9 +7,11 @@ import { Lifetime } from '../core/lifetime.ts';
 import { offlineClient } from '../core/offline.ts';
 import type { Changed, ChangeOptions } from '../core/operator.ts';
 import { anything, OptionTable } from '../core/options.ts';
+import { fullName } from '../waitlist/nesting.ts';
 import { commandOf, type RunOptions } from './control.ts';
 import { FixedRunner } from './fixed-runner.ts';
 import { FleetRunner } from './fleet-runner.ts';
+import { keysOf } from './layout.ts';
 import { LocalJob } from './local-job.ts';
 import { type ScheduleInterval, toPattern } from './pattern.ts';
 import { runsMax, type ScheduledRun, toScheduledRun } from './run.ts';
@@ -24,6 +26,9 @@ export interface ScheduleCloseOptions {
 
 const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: anything });
 
+/** Records of the schedules that are open, by client. The namespaces of a client share its runtime. */
+const openRecords = sharedByCopies('open-schedules', new WeakMap<Namespace['runtime'], Set<string>>());
+
 /**
  * Runs `body` at the times of a cron pattern or an interval, once in the whole fleet. Every process calls `schedule`, and one of them
  * runs the body. If that process stops in the middle, the next one runs the body again with a higher token, up to `maxAttempts`. If the
@@ -31,8 +36,8 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: any
  *
  * @param pattern - minute, hour, day of month, month, day of week; with six fields, the first one is seconds, and a seventh is the
  * year. Or one time, as a `Date` or as text such as `2030-01-31T03:00:00`. Or a {@link ScheduleInterval}
- * @throws ConclaveError `invalid-argument` for an invalid or ambiguous pattern, an invalid interval or time zone, `permission-denied`,
- * and other errors that a retry cannot fix. Starts also if the store is down or full
+ * @throws ConclaveError `invalid-argument` for an invalid or ambiguous pattern, an invalid interval or time zone, or a name that
+ * is open in this client; `permission-denied`, and other errors that a retry cannot fix. Starts also if the store is down or full
  * @example
  * ```ts
  * const options = { timezone: 'Europe/Berlin', missed: 'last', retries: 3, timeLimitMs: 600_000 } as const;
@@ -94,6 +99,7 @@ async function open(
   if (difference !== undefined) throw invalidArgument(`the schedule "${name}" is ambiguous: ${difference}`);
   const lifetime = new Lifetime(`the job "${name}"`, () => runner.stopped());
   const job = new LocalJob({ client, lifetime, name, pattern, timetable, settings, body: notGenerator(body) as ScheduleBody });
+  if (settings.fixed === undefined && settings.signal?.aborted !== true) claimName(job);
   const runner: Runner = settings.fixed === undefined ? new FleetRunner(job) : new FixedRunner(job);
   lifetime.closeWithClient(client);
   lifetime.closeOnDrain(client);
@@ -105,6 +111,18 @@ async function open(
     throw error;
   }
   return new Schedule(job, runner);
+}
+
+/** Reserves the name in the client until the job begins to close. Of two bodies with one name, only one would run. */
+function claimName({ client, name, lifetime }: LocalJob): void {
+  const record = fullName(client, keysOf(name).record);
+  const records = openRecords.get(client.runtime) ?? new Set();
+  if (records.has(record))
+    throw invalidArgument(
+      `this client already has a schedule "${name}", and only one of them would run each time: give each job its own name, or close the first. To act as two processes, use two clients`,
+    );
+  openRecords.set(client.runtime, records.add(record));
+  lifetime.signal.addEventListener('abort', () => records.delete(record));
 }
 
 /**

@@ -4,12 +4,14 @@ import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
 import { presenceKeysOf } from './presence.ts';
 
-/** Returns the marks of two schedules that one client has for a job, in a new cluster in virtual time. */
+/** Returns the marks of the second schedule that one client opens for a job, in a new cluster in virtual time. */
 async function marksOfNewCluster(): Promise<string[]> {
   const c = await cluster({ size: 1 });
   try {
     const client = await c.client();
-    for (let count = 0; count < 2; count++) await c.run(schedule(client, 'job', '0 3 * * *', () => undefined));
+    const open = () => c.run(schedule(client, 'job', '0 3 * * *', () => undefined));
+    await c.run((await open()).close());
+    await open();
     await c.advance(1_000);
     const { kvs } = await c.run(client.list(prefix(presenceKeysOf('job', 'job').marks)));
     return kvs.map(({ key }) => key);
@@ -20,6 +22,6 @@ async function marksOfNewCluster(): Promise<string[]> {
 
 test('the marks of schedules do not depend on earlier clients of the process', async () => {
   const marks = await marksOfNewCluster();
-  expect(marks).toHaveLength(2);
+  expect(marks).toHaveLength(1);
   expect(await marksOfNewCluster()).toEqual(marks);
 });
