@@ -54,12 +54,12 @@ describe.each([undefined, 'last', 'all'] as const)('with missed: %s', (missed) =
     expect(f.ran).toEqual([1]);
   });
 
-  test('a time that the old pattern has missed is made up, or causes a warning', async () => {
+  test('a time that the old pattern has missed is made up', async () => {
     await using f = await fleet(missed);
     await f.live(0.5, 0.6, '1');
     await f.live(2.5, 3.5, '2,3');
-    expect(f.ran).toEqual(missed ? [1, 3] : [3]);
-    expect(f.warnings).toEqual(missed ? [] : ['CONCLAVE_JOB_SKIPPED']);
+    expect(f.ran).toEqual([1, 3]);
+    expect(f.warnings).toEqual([]);
   });
 });
 

@@ -8,6 +8,12 @@ interface Period extends Pick<FormerPattern, 'from' | 'to'> {
   readonly timetable: Timetable | undefined;
 }
 
+export interface MissedTime {
+  readonly time: number;
+  /** Distance from the next time of its pattern. */
+  readonly gapMs: number;
+}
+
 /** Limits the size of the definition, if a job that does not run gets another pattern at each start. */
 const formerMax = 20;
 
@@ -70,8 +76,8 @@ export class PatternHistory {
     return undefined;
   }
 
-  /** Returns the latest time after `from` and up to `to`, and its distance from the next time of its pattern. */
-  latest(from: number, to: number): { readonly time: number; readonly gapMs: number } | undefined {
+  /** Returns the latest time after `from` and up to `to`. */
+  latest(from: number, to: number): MissedTime | undefined {
     for (const { timetable, ...period } of this.#periods.reverse()) {
       const time = timetable?.latest(Math.max(from, period.from), Math.min(to, period.to));
       if (time !== undefined) return { time, gapMs: (timetable?.after(time) ?? Number.POSITIVE_INFINITY) - time };

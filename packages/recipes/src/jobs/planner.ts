@@ -1,7 +1,7 @@
 import { invalidArgument } from '../core/errors.ts';
 import { later } from '../core/time.ts';
 import type { LocalJob } from './local-job.ts';
-import type { PatternHistory } from './pattern-history.ts';
+import type { MissedTime, PatternHistory } from './pattern-history.ts';
 import { isoOf, type JobRun } from './run.ts';
 import { doneOf, emptyRecord, lastOf, type RunRecord } from './run-record.ts';
 import type { StoredJob } from './stored-job.ts';
@@ -14,11 +14,13 @@ export interface Plan extends Pick<JobRun, 'dueAt' | 'request'> {
 
 /** With `missed: 'skip'`, a run may start this late, however short the period of the job is. */
 const lateMs = 60_000;
+/** By default, a time that passed before the start may run at most this late. */
+const madeUpMsMax = 86_400_000;
 /** A skipped time causes a warning if it is at least this old. Shorter outages stay quiet. */
 const skipWarnedMs = 30_000;
 /** A skipped time of any age causes a warning once this many runs in a row have each skipped one. */
 const skipsWarned = 3;
-/** A time that passed before the start causes a warning if the period of the job is at least this long. */
+/** A time that passed before the start, and is not made up, causes a warning if the period of the job is at least this long. */
 const rarePeriodMs = 3_600_000;
 /** Clocks that differ by more than this cause a warning. */
 const skewWarnedMs = 10_000;
@@ -33,6 +35,8 @@ export class Planner {
   #clockReadAt: number;
   /** Latest scheduled time that has passed. */
   #due: number | undefined;
+  /** Latest time that passed before the start, if the default of `missed` decides whether it runs. */
+  #missed: MissedTime | undefined;
   /** Latest scheduled time that has run, or was left out on purpose. It never runs here, even if the record is lost. */
   #handled: number | undefined;
   /** Skipped times up to this one need no warning: the process was not running, the job was paused, or it has warned. */
@@ -95,12 +99,27 @@ export class Planner {
     this.#history.start(stored, this.#quietUntil, hasOlderProcess);
     const missed = this.#history.latest(lastOf(record), this.#quietUntil);
     if (missed === undefined) return;
-    const { time: latest, gapMs } = missed;
+    const latest = missed.time;
     if (settings.missed !== 'skip') this.#due ??= latest;
     const isIntended = settings.hasMissed || pause !== undefined || latest <= resumedAt || this.#cameDuringRun(stored, latest);
-    if (isIntended || gapMs < rarePeriodMs) return;
+    if (isIntended) return;
+    if (this.#mayMakeUp(stored, missed)) {
+      this.#missed = missed;
+      this.#due ??= latest;
+    } else this.#leaveOut(missed);
+  }
+
+  /** Returns whether a time from before the start is recent enough, and nobody has started the job by hand since. */
+  #mayMakeUp({ manual: [run] }: StoredJob, { time, gapMs }: MissedTime): boolean {
+    if (run !== undefined && Date.parse((run.earlierAttempts[0] ?? run).startedAt) >= time) return false;
+    return this.#job.client.runtime.wall() - time <= Math.min(madeUpMsMax, latenessMsOf(gapMs));
+  }
+
+  #leaveOut({ time, gapMs }: MissedTime): void {
+    if (time === this.#due) this.#handled = time;
+    if (gapMs < rarePeriodMs) return;
     const text = "skips a run, because no process was running. Set missed: 'last' to make up for such a run, or 'skip' to accept it";
-    this.#job.warn('CONCLAVE_JOB_SKIPPED', text, `it was due at ${isoOf(latest)}`);
+    this.#job.warn('CONCLAVE_JOB_SKIPPED', text, `it was due at ${isoOf(time)}`);
   }
 
   /** Notes the scheduled times that have passed since the clock was last read. */
@@ -181,7 +200,12 @@ export class Planner {
       this.#quietUntil = due;
       return undefined;
     }
-    const isTooLate = settings.missed !== 'last' && now - due > Math.max(lateMs, this.#periodAfter(due) / 2);
+    if (due === this.#missed?.time) {
+      if (this.#mayMakeUp(stored, this.#missed)) return due;
+      if (isFresh) this.#leaveOut(this.#missed);
+      return undefined;
+    }
+    const isTooLate = settings.missed !== 'last' && now - due > latenessMsOf(this.#periodAfter(due));
     const skipped = timetable.after(Math.max(before, this.#quietUntil));
     const isSkipped = skipped !== undefined && (skipped < due || (isTooLate && skipped === due)) && !this.#cameDuringRun(stored, skipped);
     if (isFresh && isSkipped && (now - skipped >= skipWarnedMs || this.#skips >= skipsWarned)) {
@@ -229,4 +253,9 @@ export class Planner {
   #periodAfter(time: number): number {
     return (this.#job.timetable.after(time) ?? Number.POSITIVE_INFINITY) - time;
   }
+}
+
+/** Returns how late a run may start, given the time from it to the next one. */
+function latenessMsOf(gapMs: number): number {
+  return Math.max(lateMs, gapMs / 2);
 }

@@ -10,7 +10,8 @@ export interface ScheduleOptions extends Pick<LockOptions, 'ttlSeconds'> {
    * Handling of scheduled times that could not run when they were due, because no process was running, the store was away, a run
    * took long or the job was paused. `all` runs each of them in order. `last` runs only the latest one. `skip` runs the latest one
    * only if this process saw it pass, the job was not paused, and less than a minute or half the time to the next one has gone by.
-   * Default: `skip`.
+   * Default: as `skip`, but a start also makes up the latest time that passed before it, within the same lateness and at most 24
+   * hours late, unless a manual run has begun since.
    */
   readonly missed?: 'skip' | 'last' | 'all' | undefined;
   /**
@@ -59,7 +60,7 @@ export type ScheduleBody = (held: Lock, dueAt: Date, run: RunInfo) => unknown;
 export interface Settings extends RetryRule, Pick<ScheduleOptions, 'ttlSeconds' | 'fixed' | 'signal' | 'lazy'> {
   readonly timezone: string;
   readonly missed: 'skip' | 'last' | 'all';
-  /** Whether the caller has chosen `missed`. */
+  /** Whether the caller has chosen `missed`. The default is stored as `skip`, from which it differs only at the start. */
   readonly hasMissed: boolean;
   readonly overlap: 'wait' | 'skip';
 }

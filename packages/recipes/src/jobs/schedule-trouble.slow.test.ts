@@ -101,14 +101,14 @@ describe('times that pass while the store is away or a run takes long', () => {
   });
 
   test.each([
-    [{}, ['CONCLAVE_JOB_SKIPPED']],
+    [{}, [1]],
     [{ missed: 'skip' }, []],
-  ] as const)('are warned of after a restart across the time of a rare job, with the options %j: %j', async (options, codes) => {
+  ] as const)('leave, after a restart across the time of a rare job with the options %j, the runs %j', async (options, times) => {
     await c.run((await join('1 0 * * *')).job.close());
     await advanceTo(1.05);
     await join('1 0 * * *', options);
     await advanceTo(2);
-    expect([ran, warnings.codes()]).toEqual([[], codes]);
+    expect([ran, warnings.codes()]).toEqual([times, []]);
   });
 
   test('print nothing if the outage is short', async () => {
@@ -133,7 +133,7 @@ describe('a wrong clock', () => {
     await advanceTo(1.5 + runs);
     await c.run(ahead.job.close());
     await advanceTo(5.5 + runs);
-    expect(ran).toEqual([1, ...range(1_442, 1_441 + runs), ...range(2 + runs, 5 + runs)]);
+    expect(ran).toEqual([1, ...range(1_441, 1_441 + runs), ...range(2 + runs, 5 + runs)]);
     expect(warnings.all[0]).toEqual({ code: 'CONCLAVE_JOB_CLOCK', message: expect.stringContaining('Correct the clocks') });
   });
 
