@@ -13,7 +13,7 @@ export type Fleet = readonly [Client, Client, Client];
 export async function runningJobs(timeline: Timeline, fleet: Fleet): Promise<void> {
   timeline.chapter('Jobs: three instances have the same work, and only one does it');
   let migrations = 0;
-  await Promise.all(fleet.map((client) => once(client, 'tour/migration', () => void migrations++)));
+  await Promise.all(fleet.map((client) => once(client, 'tour/migration', { keepSeconds: 86_400 }, () => void migrations++)));
   timeline.check(migrations === 1, `all three ask for a migration, and ${migrations} of them runs it`);
   const times: number[] = [];
   const everySecond = (client: Client) => schedule(client, 'tour/report', '* * * * * *', (_, dueAt) => void times.push(dueAt.getTime()));

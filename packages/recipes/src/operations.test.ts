@@ -35,7 +35,7 @@ const lists: readonly List[] = [
   },
   {
     title: 'runs of once',
-    create: (name, _, client) => once(client, name, () => undefined),
+    create: (name, _, client) => once(client, name, { keepSeconds: 86_400 }, () => undefined),
     read: async (ops, options) => (await ops.jobs.listOnce(options)).runs,
   },
   {

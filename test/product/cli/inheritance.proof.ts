@@ -57,7 +57,7 @@ test('a waiting command leaves a shared pipe blocking, and under nohup outlives 
 });
 
 test('Ctrl-C stops the script that runs the command', async () => {
-  const running = startShell("conclave once loop -- sh -c 'echo ready; exec sleep 600' || true; echo next step", { url });
+  const running = startShell("conclave once loop --keep 1d -- sh -c 'echo ready; exec sleep 600' || true; echo next step", { url });
   await running.until('ready');
   process.kill(-running.pid, 'SIGINT');
   expect(await running.ended).toMatchObject({ signal: 'SIGINT', stdout: 'ready\n' });

@@ -38,7 +38,10 @@ describe.each(testTargets())('$title', ({ skip, start: startStore }) => {
     await using store = await startStore();
     for (const verb of ['lock', 'lead', 'once']) {
       const program = sh('cat; echo "$CONCLAVE_TOKEN $CONCLAVE_KEY" >&2; exit 42');
-      const ended = await conclave([verb, 'a b', ...program], { url: store.address, stdin: Buffer.from([0, 255, 27]) });
+      const ended = await conclave([verb, 'a b', ...(verb === 'once' ? ['--keep', '1d'] : []), ...program], {
+        url: store.address,
+        stdin: Buffer.from([0, 255, 27]),
+      });
       expect([ended.code, [...ended.bytes]]).toEqual([42, [0, 255, 27]]);
       expect(ended.stderr).toMatch(/^\d+ .*a b\/[\da-f]+$/m);
     }
@@ -160,6 +163,7 @@ test.each([
   ['a program without the dashes', ['lock', 'a', 'ls', '--json'], 'must follow the name and two dashes'],
   ['a missing name', ['lock', '--', 'sleep', '5'], 'must follow the name and two dashes'],
   ['a time to live below that of the servers', ['once', 'a', '--ttl', '1s', '--', 'ls'], 'from 2s to 1d'],
+  ['once without a time to remember it', ['once', 'a', '--', 'ls'], '--keep forever for a migration, or --keep 1d'],
 ])('refuses %s', async (_, words, message) => {
   expect(await inProcess(words).ended).toMatchObject({ code: 2, stderr: expect.stringContaining(message) });
 });
@@ -177,14 +181,14 @@ test('lead publishes its value, and the next candidate runs when the leader is d
 });
 
 test('once remembers a success, but neither a failure nor a run that lost its turn', async () => {
-  expect((await conclave(['once', 'work', ...sh('exit 9')], { url })).code).toBe(9);
-  const cut = start(['once', 'work', ...sh("trap 'exit 0' TERM; echo pid $$; while :; do sleep 0.05; done")], { url });
+  expect((await conclave(['once', 'work', '--keep', '1d', ...sh('exit 9')], { url })).code).toBe(9);
+  const cut = start(['once', 'work', '--keep', '1d', ...sh("trap 'exit 0' TERM; echo pid $$; while :; do sleep 0.05; done")], { url });
   await pidsOf(cut, 1);
   await client.delete(prefix('conclave/once/queue/work/'));
   expect((await cut.ended).code).toBe(76);
-  const racing = await Promise.all([1, 2].map(() => conclave(['once', 'work', ...sh('echo ran')], { url })));
+  const racing = await Promise.all([1, 2].map(() => conclave(['once', 'work', '--keep', '1d', ...sh('echo ran')], { url })));
   expect(racing.map(({ code, stdout }) => `${code} ${stdout}`).sort()).toEqual(['0 ', '0 ran\n']);
-  const late = await conclave(['once', 'work', ...sh('echo ran')], { url });
+  const late = await conclave(['once', 'work', '--keep', '1d', ...sh('echo ran')], { url });
   expect(late).toMatchObject({ code: 0, stdout: '', stderr: expect.stringContaining('has run already') });
 });
 

@@ -92,7 +92,7 @@ test.each(targets.slice(0, 2))('shows markup in every name and value as text, on
   await lock(client, markup);
   void lock(client, markup).catch(() => undefined);
   await campaign(client, `${markup}!`, { value: markup });
-  await once(client, markup, () => undefined);
+  await once(client, markup, { keepSeconds: 86_400 }, () => undefined);
   await schedule(client, markup, '0 3 * * *', () => Promise.reject(new Error(markup)));
   await ops.jobs.run(markup, { reason: markup });
   await register(client, markup, { id: markup, address: markup, zone: markup, version: markup, tags: [markup] });

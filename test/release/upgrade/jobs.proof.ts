@@ -75,9 +75,9 @@ test.concurrent.for(recipeReleases)(
     await finishing.close();
     expect((await failing.runs()).at(-1)).toMatchObject({ dueAt: times[0], result: 'succeeded', attempt: 2 });
 
-    const first = await today.once(client, 'new', () => undefined);
-    expect(await earlier.once(old, 'new', () => undefined)).toEqual({ ran: false, token: first.token });
-    const second = await earlier.once(old, 'old', () => undefined);
-    expect(await today.once(client, 'old', () => undefined)).toEqual({ ran: false, token: second.token });
+    const first = await today.once(client, 'new', { keepSeconds: 86_400 }, () => undefined);
+    expect(await earlier.once(old, 'new', { keepSeconds: 86_400 }, () => undefined)).toEqual({ ran: false, token: first.token });
+    const second = await earlier.once(old, 'old', { keepSeconds: 86_400 }, () => undefined);
+    expect(await today.once(client, 'old', { keepSeconds: 86_400 }, () => undefined)).toEqual({ ran: false, token: second.token });
   },
 );

@@ -161,11 +161,11 @@ const jobs: readonly Scenario[] = [
     name: 'once',
     hasBody: true,
     async play(run) {
-      const call = (): Promise<unknown> => once(run.client, 'a', { ttlSeconds }, bodyOf(run, 'migration'));
+      const call = (): Promise<unknown> => once(run.client, 'a', { keepSeconds: 86_400, ttlSeconds }, bodyOf(run, 'migration'));
       await together(run, [call, call]);
       await run.step(call);
     },
-    probe: async (other) => expect(await once(other, 'a', soon, () => undefined)).toMatchObject({ ran: false }),
+    probe: async (other) => expect(await once(other, 'a', { ...soon, keepSeconds: 86_400 }, () => undefined)).toMatchObject({ ran: false }),
   },
   {
     name: 'a schedule that catches up',

@@ -88,7 +88,7 @@ export const lead: Command<Input & { readonly value?: string }> = {
     }),
 };
 
-export const once: Command<Input & { readonly keep: number }> = {
+export const once: Command<Input & { readonly keep?: number }> = {
   name: 'once',
   summary: 'Run a program on only one of the machines that try',
   details: [
@@ -98,16 +98,23 @@ export const once: Command<Input & { readonly keep: number }> = {
   examples: [['Migrate once, however many instances start', 'conclave once migrations/42 --keep forever -- ./migrate.sh']],
   arguments: parameters('Name of the work'),
   options: {
-    '--keep <duration>': { help: 'Least time to remember a success, or "forever"', default: '1d', parse: parseKeep },
+    '--keep <duration>': { help: 'Least time to remember a success, or "forever". Required', parse: parseKeep },
     ...options,
   },
   runsProgram: true,
-  run: (input, cli) =>
-    takeTurn(`the turn to run "${input.name}"`, input, cli, async ({ client, program, options }) => {
+  async run(input, cli) {
+    const { keep: keepSeconds } = input;
+    if (keepSeconds === undefined)
+      throw new Failure(
+        'usage',
+        `once needs --keep, the time after which "${input.name}" may run again`,
+        'Pass --keep forever for a migration, or --keep 1d, which was the default up to 0.8.0.',
+      );
+    await takeTurn(`the turn to run "${input.name}"`, input, cli, async ({ client, program, options }) => {
       const recipes = await import('@conclave/recipes');
       let code: number | undefined;
       try {
-        const { ran } = await recipes.once(client, input.name, { ...options, keepSeconds: input.keep }, async (held) => {
+        const { ran } = await recipes.once(client, input.name, { ...options, keepSeconds }, async (held) => {
           code = await program.run(held);
           if (code !== 0) throw new Error('the program failed');
         });
@@ -123,7 +130,8 @@ export const once: Command<Input & { readonly keep: number }> = {
           '"conclave jobs once" shows whether it is remembered.',
         );
       }
-    }),
+    });
+  },
 };
 
 async function reportEarlierRun(name: string, cli: Context): Promise<void> {

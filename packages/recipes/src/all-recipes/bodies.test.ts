@@ -15,7 +15,7 @@ const calls: Record<string, Start> = {
   readLock: (client, body) => readLock(client, 'work', body),
   writeLock: (client, body) => writeLock(client, 'work', body),
   semaphore: (client, body) => semaphore(client, 'work', { limit: 1 }, body),
-  once: (client, body) => once(client, 'work', body),
+  once: (client, body) => once(client, 'work', { keepSeconds: 86_400 }, body),
 };
 const loops: Record<string, Start> = {
   lead: (client, body) => lead(client, 'work', body),
@@ -90,7 +90,7 @@ test('a waiter that loses its lease rejects with the outcome not-applied', async
 });
 
 test('once rejects with the outcome unknown after its time limit', async () => {
-  const limited: Start = (client, body) => once(client, 'work', { timeLimitMs: 100 }, body);
+  const limited: Start = (client, body) => once(client, 'work', { keepSeconds: 86_400, timeLimitMs: 100 }, body);
   await using s = await running(limited, (signal) => onceEvent(signal, 'abort'));
   expect(await s.ended).toMatchObject({ code: 'job-timeout', outcome: 'unknown' });
 });

@@ -54,6 +54,6 @@ test('schedule() with `fixed` runs the body immediately for each given time', as
 test('rejects a missing client without `fixed`', async () => {
   const missingClient = { code: 'invalid-argument', message: expect.stringMatching(/the client returned by connect/) };
   await expect(register(undefined, 'cart', { address: 'a' })).rejects.toMatchObject(missingClient);
-  await expect(once(undefined, 'a', () => undefined)).rejects.toMatchObject(missingClient);
+  await expect(once(undefined, 'a', { keepSeconds: 86_400 }, () => undefined)).rejects.toMatchObject(missingClient);
   await expect(schedule(undefined, 'a', '* * * * *', () => undefined)).rejects.toMatchObject(missingClient);
 });

@@ -19,7 +19,7 @@ declare const kitParts: Pick<Operations, 'semaphores' | 'shards' | 'queues' | 'c
 declare const storeParts: Pick<Operations, 'changes' | 'keys' | 'cluster' | 'doctor'>;
 
 assertType<Operations>({ ...recipeParts, ...kitParts, ...storeParts });
-assertType<OnceOptions>(shared);
+assertType<OnceOptions>({ ...shared, keepSeconds: 60 });
 assertType<OnceResult>({ ran: true, token: 1n });
 assertType<ScheduledRun>({ dueAt: new Date(), token: 1n, startedAt: new Date(), endedAt: undefined, error: undefined });
 assertType<ConfigChange>({ layer: 'service', path: 'port', old: 1, value: 2, revision: 1n, by: undefined });

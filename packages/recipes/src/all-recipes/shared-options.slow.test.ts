@@ -88,7 +88,7 @@ const functions: Record<string, readonly [options: readonly Option[], call: Call
   campaign: [turn, async (name, options) => await (await campaign(client, name, options)).resign()],
   lead: [['ttlSeconds', 'signal'], leadOnce],
   leader: [request, (name, options) => leader(client, name, options)],
-  once: [[...turn, 'timeLimitMs'], (name, options) => once(client, name, options, nothing)],
+  once: [[...turn, 'timeLimitMs'], (name, options) => once(client, name, { keepSeconds: 60, ...options }, nothing)],
   // `schedule` refuses `timeoutMs` with a hint, because users who pass it mean `timeLimitMs`.
   schedule: [[...attempts, 'signal', 'lazy'], (name, options) => openAndClose(schedule(client, name, '0 0 1 1 *', nothing, options))],
   register: [[...start, 'ttlSeconds'], (name, options) => openAndClose(register(client, name, { address: 'a:1', drainMs: 0, ...options }))],

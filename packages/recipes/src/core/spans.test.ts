@@ -17,7 +17,7 @@ test('runs of a schedule and items of a queue have their own traces with a link,
   const mails = await c.run(queue(client, 'mails'));
   const start = await c.run(
     tracer.startActiveSpan('start', async (span) => {
-      await once(client, 'migration', () => undefined);
+      await once(client, 'migration', { keepSeconds: 86_400 }, () => undefined);
       await schedule(client, 'report', '* * * * * *', () => undefined);
       await mails.consume({}, () => undefined);
       return span.spanContext();

@@ -214,9 +214,11 @@ describe('a time limit', () => {
 
   test('makes once() reject, and the next call runs the body and gets its result', async () => {
     const client = await c.client();
-    await expect(c.run(once(client, 'import', { timeLimitMs: 1_000 }, aborted))).rejects.toMatchObject({ code: 'job-timeout' });
-    expect(await c.run(once(client, 'import', async () => 42))).toMatchObject({ ran: true, result: 42 });
-    expect((await c.run(once(client, 'import', async () => 43))).result).toBeUndefined();
+    await expect(c.run(once(client, 'import', { keepSeconds: 86_400, timeLimitMs: 1_000 }, aborted))).rejects.toMatchObject({
+      code: 'job-timeout',
+    });
+    expect(await c.run(once(client, 'import', { keepSeconds: 86_400 }, async () => 42))).toMatchObject({ ran: true, result: 42 });
+    expect((await c.run(once(client, 'import', { keepSeconds: 86_400 }, async () => 43))).result).toBeUndefined();
   });
 });
 
@@ -295,7 +297,7 @@ test('each attempt of a schedule and of once() is a span', async () => {
   const exporter = new InMemorySpanExporter();
   const tracer = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).getTracer('test');
   const client = await c.client({ middleware: [spans({ tracer })] });
-  await c.run(once(client, 'import', () => undefined));
+  await c.run(once(client, 'import', { keepSeconds: 86_400 }, () => undefined));
   await c.run(schedule(client, 'job', '1 * * * * *', { retries: 1 }, (_, __, { attempt }) => attempt > 1 || fail()));
   await advanceTo(65);
   const runs = exporter.getFinishedSpans().filter(({ name }) => name === 'job run');

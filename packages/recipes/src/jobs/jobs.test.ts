@@ -20,24 +20,29 @@ onEveryTarget('once()', (target) => {
       await (clients[0] as Client).get('anything');
       order.push('ended');
     };
-    const asked = clients.flatMap((client) => [1, 2].map(() => once(client, 'migrations/42', body).finally(() => order.push('resolved'))));
+    const asked = clients.flatMap((client) =>
+      [1, 2].map(() => once(client, 'migrations/42', { keepSeconds: 86_400 }, body).finally(() => order.push('resolved'))),
+    );
     const results = await Promise.all(asked);
     expect(order).toEqual(['begun', 'ended', ...results.map(() => 'resolved')]);
     expect(results.filter(({ ran }) => ran)).toHaveLength(1);
     expect(new Set(results.map(({ token }) => token)).size).toBe(1);
-    expect(await once(clients[1] as Client, 'migrations/42', body)).toEqual({ ran: false, token: results[0]?.token });
-    expect((await once(clients[1] as Client, 'migrations', body)).ran).toBe(true);
+    expect(await once(clients[1] as Client, 'migrations/42', { keepSeconds: 86_400 }, body)).toEqual({
+      ran: false,
+      token: results[0]?.token,
+    });
+    expect((await once(clients[1] as Client, 'migrations', { keepSeconds: 86_400 }, body)).ran).toBe(true);
   });
 
   test('rejects in the process whose run fails, and the next one runs the body with a higher token', async () => {
     const [one, other] = clients as [Client, Client];
     const tokens: bigint[] = [];
-    const failing = once(one, 'fails', { ttlSeconds: 5 }, (held) => {
+    const failing = once(one, 'fails', { keepSeconds: 86_400, ttlSeconds: 5 }, (held) => {
       tokens.push(held.token);
       throw new Error('no such table');
     });
     await expect(failing).rejects.toThrow('no such table');
-    const { ran, token } = await once(other, 'fails', (held) => void tokens.push(held.token));
+    const { ran, token } = await once(other, 'fails', { keepSeconds: 86_400 }, (held) => void tokens.push(held.token));
     expect([ran, token]).toEqual([true, tokens[1]]);
     expect(tokens[1]).toBeGreaterThan(tokens[0] as bigint);
     expect(await other.list(prefix('conclave/once/queue/'))).toMatchObject({ count: 0 });
@@ -45,11 +50,11 @@ onEveryTarget('once()', (target) => {
 
   test('runs again when its mark is deleted, and never when the mark is put by hand', async () => {
     const [client] = clients as [Client];
-    await once(client, 'import/7', () => undefined);
+    await once(client, 'import/7', { keepSeconds: 86_400 }, () => undefined);
     await client.delete('conclave/once/done/import%2F7');
-    expect((await once(client, 'import/7', () => undefined)).ran).toBe(true);
+    expect((await once(client, 'import/7', { keepSeconds: 86_400 }, () => undefined)).ran).toBe(true);
     await client.put('conclave/once/done/import%2F8', 'by hand');
-    expect((await once(client, 'import/8', () => undefined)).ran).toBe(false);
+    expect((await once(client, 'import/8', { keepSeconds: 86_400 }, () => undefined)).ran).toBe(false);
   });
 });
 
@@ -59,13 +64,13 @@ test('once() runs the body in the next process when the first one dies', async (
     const dying = await c.client();
     const next = await c.client();
     const tokens: bigint[] = [];
-    const stuck = once(dying, 'import', (held) => {
+    const stuck = once(dying, 'import', { keepSeconds: 86_400 }, (held) => {
       tokens.push(held.token);
       return new Promise(() => undefined);
     });
     stuck.catch(() => undefined);
     await c.until(() => tokens.length === 1);
-    const asked = once(next, 'import', (held) => void tokens.push(held.token));
+    const asked = once(next, 'import', { keepSeconds: 86_400 }, (held) => void tokens.push(held.token));
     await c.advance(60_000);
     expect(tokens).toHaveLength(1);
     c.crash(dying);
@@ -84,7 +89,7 @@ test.each(Array.from({ length: repetitions(1, 6) }, (_, seed) => seed + 1))(
         const clients = await Promise.all([1, 2, 3, 4].map(() => c.client()));
         const runs: { readonly token: bigint; isEnded: boolean }[] = [];
         const ask = (client: Client): Promise<OnceResult> =>
-          once(client, `job ${round}`, { ttlSeconds: 5 }, async (held) => {
+          once(client, `job ${round}`, { keepSeconds: 86_400, ttlSeconds: 5 }, async (held) => {
             const run = { token: held.token, isEnded: false };
             runs.push(run);
             await new Promise<void>((resolve) => client.runtime.timer(random.below(4_000), resolve));
@@ -110,7 +115,9 @@ test.each(Array.from({ length: repetitions(1, 6) }, (_, seed) => seed + 1))(
         }
         c.heal();
         const results = (await Promise.all(asked.values())).flat();
-        const done = await once(await c.client(), `job ${round}`, () => expect.fail('it runs although it is done'));
+        const done = await once(await c.client(), `job ${round}`, { keepSeconds: 86_400 }, () =>
+          expect.fail('it runs although it is done'),
+        );
         runs.sort((one, other) => (one.token < other.token ? -1 : 1));
         // Only the last run completes. Faults interrupted the earlier ones.
         expect(runs.at(-1)).toEqual({ token: done.token, isEnded: true });
@@ -141,10 +148,10 @@ test('once() remembers a run for keepSeconds', async () => {
     expect(runs).toBe(2);
     c.crash(client);
     const other = await c.client();
-    await once(other, 'report', () => void runs++);
+    await once(other, 'report', { keepSeconds: 86_400 }, () => void runs++);
     expect(runs).toBe(2);
     await c.advance(200_000);
-    await once(other, 'report', () => void runs++);
+    await once(other, 'report', { keepSeconds: 86_400 }, () => void runs++);
     expect(runs).toBe(3);
   });
 });
@@ -259,8 +266,8 @@ test('schedule() continues after a failed run', async () => {
 test('once() and schedule() reject invalid arguments', async () => {
   await using c = await cluster();
   const client = await c.client();
-  await expect(c.run(once(client, 'x', {} as never))).rejects.toThrow('once needs a function to run');
-  await expect(c.run(once(client, '', () => undefined))).rejects.toMatchObject({ code: 'invalid-argument' });
+  await expect(c.run(once(client, 'x', { keepSeconds: 86_400 }, {} as never))).rejects.toThrow('once needs a function to run');
+  await expect(c.run(once(client, '', { keepSeconds: 86_400 }, () => undefined))).rejects.toMatchObject({ code: 'invalid-argument' });
   await expect(c.run(once(client, 'x', { keepSeconds: 0.5 }, () => undefined))).rejects.toThrow('keepSeconds must be a whole number');
   const planned = (...given: unknown[]): Promise<unknown> =>
     c.run((schedule as (...all: unknown[]) => Promise<unknown>)(client, 'x', ...given));

@@ -1,11 +1,11 @@
 import type { BodyResult, TypedBody } from '@conclave/sdk';
-import { isConclaveError, type KeyValue, type Namespace, put } from '@conclave/sdk';
+import { isConclaveError, type KeyValue, key, type Namespace, put, type RequestOptions } from '@conclave/sdk';
 import { assertClient, type BodyArguments, namePart, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeDrained, quietAtClose } from '../core/closing.ts';
 import { afterBodyBegan, invalidArgument } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
 import { offlineClient } from '../core/offline.ts';
-import { anything, OptionTable, shared } from '../core/options.ts';
+import { anything, OptionTable, requestOf, shared } from '../core/options.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
 import { callBody } from './call-body.ts';
 import { forgetKeptLease, keepSecondsRule, keptFor } from './kept-lease.ts';
@@ -13,10 +13,11 @@ import { onceDoneRoot, onceQueueRoot } from './layout.ts';
 import { isoOf } from './run.ts';
 import { retryWhileHeld, writeUnder } from './under-lock.ts';
 
-export interface OnceOptions extends Pick<LockOptions, 'ttlSeconds' | 'signal' | 'timeoutMs'> {
+export type OnceOptions = Pick<LockOptions, 'ttlSeconds' | 'signal' | 'timeoutMs'> & {
   /**
    * Minimum time for which a finished run is remembered, in whole seconds. After that, the same name runs again. `Infinity`
-   * remembers it for good, as a migration needs. A run can be remembered for up to about four times as long. Default: one day.
+   * remembers it for good, as a migration needs, also if the run was recorded with a shorter time. A run can be remembered for up to
+   * about four times as long. Required, except with `fixed`.
    */
   readonly keepSeconds?: number | undefined;
   /**
@@ -29,7 +30,7 @@ export interface OnceOptions extends Pick<LockOptions, 'ttlSeconds' | 'signal' |
    * none.
    */
   readonly fixed?: OnceResult | undefined;
-}
+} & ({ readonly keepSeconds: number } | { readonly fixed: OnceResult });
 
 /** The result of {@link once}. */
 export interface OnceResult<Result = unknown> {
@@ -51,7 +52,6 @@ const onceOptions = new OptionTable<OnceOptions>('once', {
   signal: shared.signal,
   timeoutMs: shared.timeoutMs,
 });
-const daySeconds = 24 * 3_600;
 
 /**
  * Runs `body` in only one of the processes that call `once` with the same name. All callers wait until it has finished. If it
@@ -76,12 +76,12 @@ export function once<Result>(
   client: Namespace | undefined,
   name: string,
   body: OnceBody<Result>,
-  options?: OnceOptions,
+  options: OnceOptions,
 ): Promise<OnceResult<Awaited<Result>>>;
 export function once<Result>(
   client: Namespace | undefined,
   name: string,
-  options: OnceOptions | undefined,
+  options: OnceOptions,
   body: OnceBody<Result>,
 ): Promise<OnceResult<Awaited<Result>>>;
 export function once(
@@ -98,7 +98,7 @@ async function runOnce(
   rest: readonly (OnceOptions | OnceBody | undefined)[],
 ): Promise<OnceResult> {
   const { options, body } = optionsAndBody<OnceOptions, OnceBody>(onceOptions, rest);
-  const { keepSeconds = daySeconds, fixed, timeLimitMs, ...lockOptions } = options;
+  const { keepSeconds, fixed, timeLimitMs, ...lockOptions } = options;
   const name = toName(given, 'once');
   if (body === undefined) throw invalidArgument('once needs a function to run');
   /** Returns the field `result`, or no field if the body returns nothing. */
@@ -114,17 +114,25 @@ async function runOnce(
     return { ...fixed, ...returned };
   }
   assertClient(client);
+  if (keepSeconds === undefined)
+    throw invalidArgument(
+      `once needs the option keepSeconds, after which "${name}" may run again: pass Infinity for a migration, or 86_400 for one day, which was the default up to 0.8.0`,
+    );
 
   const done = onceDoneRoot + namePart(name);
+  const resultOf = async (mark: KeyValue): Promise<OnceResult> => {
+    if (keepSeconds === Number.POSITIVE_INFINITY && mark.lease !== 0n) await keepForGood(client, name, { mark, ...requestOf(options) });
+    return { ran: false, token: tokenOfMark(mark) };
+  };
   // A late caller need not queue. Errors of the store are reported by the calls below.
   const letDrain = beforeDrained(client, `the job "${name}"`);
   const before = await client.get(done).catch(() => undefined);
+  if (before !== undefined) return await resultOf(before).finally(letDrain);
   // The drain must keep waiting until `lock` below has registered with it.
   client.runtime.endOfTurn(letDrain);
-  if (before !== undefined) return resultOfMark(before);
   return lock(client, onceQueueRoot + namePart(name), lockOptions, async (held) => {
     const ended = await retryWhileHeld(client, held, (within) => client.get(done, within));
-    if (ended !== undefined) return resultOfMark(ended);
+    if (ended !== undefined) return await resultOf(ended);
     const startedAt = isoOf(client.runtime.wall());
     const returned = await run(client, held);
     const { token } = held;
@@ -148,8 +156,14 @@ async function runOnce(
   });
 }
 
-function resultOfMark(mark: KeyValue): OnceResult {
-  return { ran: false, token: tokenOfMark(mark) };
+/** Takes a mark off its lease. Compares its revision, so that a run that an operator has just forgotten does not come back. */
+async function keepForGood(client: Namespace, name: string, { mark, ...request }: RequestOptions & { mark: KeyValue }): Promise<void> {
+  try {
+    await client.txn().if(key(mark.key).modRevision.equals(mark.modRevision)).then(put(mark.key, mark.valueBytes)).commit(request);
+  } catch (err) {
+    const message = `the job "${name}" has run, but that could not be recorded for good: it runs again unless a later call succeeds before its mark expires`;
+    client.runtime.log.warn({ code: 'CONCLAVE_JOB_BLOCKED', err, job: name }, message);
+  }
 }
 
 /** Returns the token of a finished run. Also accepts a value that an operator wrote manually to mark the run as finished. */

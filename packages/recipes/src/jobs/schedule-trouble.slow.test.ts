@@ -314,7 +314,7 @@ test('calls that nobody waits for end quietly when the client closes, and those 
     campaign(client, 'taken'),
     lock(client, 'a', work),
     tryLock(client, 'b', work),
-    once(client, 'c', work),
+    once(client, 'c', { keepSeconds: 86_400 }, work),
   ];
   await c.advance(1_000);
   void schedule(client, 'job', everyMinute, () => undefined);

@@ -16,7 +16,7 @@ test.each([
   {
     name: 'once',
     hold: (client: Client) => lock(client, 'conclave/once/queue/a'),
-    call: (client: Client) => once(client, 'a', noWait, body),
+    call: (client: Client) => once(client, 'a', { ...noWait, keepSeconds: 60 }, body),
   },
   {
     name: 'semaphore',

@@ -67,8 +67,8 @@ const recipes: Readonly<Record<string, Recipe>> = {
   },
   once: {
     async start(client, body) {
-      await once(client, 'earlier', () => undefined);
-      return { act: async () => `ran: ${(await once(client, 'migration', { timeoutMs: 20_000 }, body)).ran}` };
+      await once(client, 'earlier', { keepSeconds: 86_400 }, () => undefined);
+      return { act: async () => `ran: ${(await once(client, 'migration', { keepSeconds: 86_400, timeoutMs: 20_000 }, body)).ran}` };
     },
     invalid: ['conclave/once/done/migration', 'by hand'],
   },

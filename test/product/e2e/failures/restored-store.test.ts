@@ -129,10 +129,10 @@ describe('a store that is behind a revision that the client has seen', () => {
   });
 
   test('lets once() record runs, although the lease that they shared is gone', async () => {
-    await store.run(once(client, 'a', () => undefined));
+    await store.run(once(client, 'a', { keepSeconds: 86_400 }, () => undefined));
     await replace(async () => {});
-    expect(await store.run(once(client, 'b', () => undefined))).toMatchObject({ ran: true });
-    expect(await store.run(once(client, 'b', () => undefined))).toMatchObject({ ran: false });
+    expect(await store.run(once(client, 'b', { keepSeconds: 86_400 }, () => undefined))).toMatchObject({ ran: true });
+    expect(await store.run(once(client, 'b', { keepSeconds: 86_400 }, () => undefined))).toMatchObject({ ran: false });
   });
 
   test('is consumed from the cursor that it has', async () => {

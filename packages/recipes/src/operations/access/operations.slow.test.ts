@@ -31,7 +31,7 @@ const uses: Record<string, (client: Namespace, name: string) => Promise<unknown>
     });
   },
   campaign: async (client, name) => await (await campaign(client, name)).resign(),
-  once: (client, name) => once(client, name, nothing),
+  once: (client, name) => once(client, name, { keepSeconds: 86_400 }, nothing),
   async schedule(client, name) {
     let hasRun = false;
     await using _job = await schedule(client, name, '* * * * * *', () => {
@@ -175,7 +175,7 @@ onEveryTarget('access', (target) => {
     ['a lock', () => lock(quietCart, 'tenants/acme')],
     ['a lock with a space', () => lock(quietCart, 'a b')],
     ['a key as in Redis', () => quietCart.put('cart:cooldowns:7', '')],
-    ['a job', () => once(quietCart, 'migrations', () => {})],
+    ['a job', () => once(quietCart, 'migrations', { keepSeconds: 86_400 }, () => {})],
   ])('a refusal of %s first says to begin the name with the prefix', async (_, attempt) => {
     await expect(attempt()).rejects.toThrow(/begin its own names with "cart\/"\. Otherwise grant/);
   });

@@ -81,7 +81,7 @@ onEveryTarget('ops.jobs', (target) => {
     await expect(ops.jobs.forgetOnce('migration/42')).rejects.toThrow('did you mean "migrations/42"');
     const { revision } = await ops.jobs.forgetOnce('migrations/42');
     await expect(ops.changes.undo(revision)).rejects.toThrow('can be undone');
-    expect((await once(client, 'migrations/42', () => undefined)).ran).toBe(true);
+    expect((await once(client, 'migrations/42', { keepSeconds: 86_400 }, () => undefined)).ran).toBe(true);
   });
 });
 

@@ -52,7 +52,7 @@ const onceList = new NamedList('jobs', 'a job', onceQuery);
  * await nightly.close();
  * await ops.jobs.remove('nightly');
  *
- * await once(client, 'import', () => console.log('importing'));
+ * await once(client, 'import', { keepSeconds: 86_400 }, () => console.log('importing'));
  * for (const { name, state, process } of (await ops.jobs.listOnce()).runs) console.log(name, state, process?.host);
  * ops.jobs.watchOnce().subscribe(({ runs }) => console.log(runs.length)).unsubscribe();
  * await ops.jobs.forgetOnce('import');

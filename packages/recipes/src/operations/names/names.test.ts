@@ -23,7 +23,7 @@ test('lists the names of every recipe', async () => {
   const use = async (): Promise<void> => {
     await lock(client, name);
     await campaign(client, 'scheduler', { value: 'web-1' });
-    await once(client, name, () => undefined);
+    await once(client, name, { keepSeconds: 86_400 }, () => undefined);
     await schedule(client, name, '0 3 * * *', () => undefined);
     await register(client, name, { address: '10.0.0.7:80' });
     await config(client, 'cart', { schema: z.object({ http: z.object({ retries: z.number().default(1) }).prefault({}) }), report: true });
