@@ -60,10 +60,11 @@ export async function startWebhook(client: Client, options: WebhookOptions): Pro
   const stopping = new AbortController();
   const { signal } = stopping;
   const run = async (): Promise<void> => {
-    // With `onError`, a lasting failure would campaign and warn every 5 s, without backoff.
+    // Leaves `lead` at each error, because it would campaign and warn every 5 s, without backoff.
+    const onError = (error: unknown): Promise<never> => Promise.reject(error);
     for (const backoff = new Backoff(runtime, 1_000, 60_000); !signal.aborted; await pause(store, backoff.next(), signal)) {
       try {
-        return await lead(store, election, { signal, ttlSeconds, value: options.name }, (leadership) => poster.run(leadership));
+        return await lead(store, election, { signal, ttlSeconds, value: options.name, onError }, (leadership) => poster.run(leadership));
       } catch (err) {
         if (isConclaveError(err, 'client-closed')) return;
         runtime.log.warn({ code: 'CONCLAVE_WEBHOOK_FAILING', err }, `the webhook posts nothing, and tries again: ${Object(err).message}`);

@@ -98,9 +98,9 @@ test('a waiter on a lease of another client rejects when its own client closes',
   expect(held.isHeld).toBe(true);
 });
 
-test.each(['unavailable', 'leadership-lost'])('lead() rejects with the error of its body, also with a ConclaveError %s', async (code) => {
+test.each(['unavailable', 'leadership-lost'])('lead() gives onError the error of its body, also a ConclaveError %s', async (code) => {
   let terms = 0;
-  const leading = lead(client, mine, async () => {
+  const leading = lead(client, mine, { onError: (error) => Promise.reject(error) }, async () => {
     terms += 1;
     if (terms > 1) throw new Error('the body ran again');
     throw new ConclaveError({ code, message: 'of the body', outcome: 'unknown' });

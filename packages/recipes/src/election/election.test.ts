@@ -134,8 +134,9 @@ onEveryTarget('elections', (target) => {
     await candidates(0);
   });
 
-  it('lead() rejects with the error of its body, and resigns', async () => {
-    await expect(lead(client, mine, () => Promise.reject(new Error('the body failed')))).rejects.toThrow('the body failed');
+  it('lead() rejects with the error that onError passes on, and resigns', async () => {
+    const onError = (error: unknown) => Promise.reject(error);
+    await expect(lead(client, mine, { onError }, () => Promise.reject(new Error('the body failed')))).rejects.toThrow('the body failed');
     await candidates(0);
   });
 

@@ -7,6 +7,27 @@ import { notedCluster } from '../../test/noted-cluster.ts';
 const failure = new Error('no mailbox');
 const fails = (): Promise<never> => Promise.reject(failure);
 
+describe('lead without onError', () => {
+  test('warns of an error of its body, resigns, and leads again after 5 s', async () => {
+    await using n = await notedCluster();
+    void lead(n.client, 'boss', async ({ signal }) => void (await (n.warnings.length > 0 ? once(signal, 'abort') : fails())));
+    await n.store.advance(4_000);
+    expect(await n.store.run(leader(n.other, 'boss'))).toBeUndefined();
+    await n.store.advance(2_000);
+    expect(await n.store.run(leader(n.other, 'boss'))).toBeDefined();
+    expect(n.warnings).toEqual([expect.stringMatching(/^CONCLAVE_LEADER_FAILED: leading "boss"/)]);
+  });
+
+  test('rejects if its campaign is refused', async () => {
+    await using n = await notedCluster({ middleware: [({ method }, next) => (/grant/i.test(method) ? expect.fail('no leases') : next())] });
+    await expect(n.store.run(lead(n.client, 'boss', fails))).rejects.toMatchObject({ code: 'refused' });
+  });
+
+  test('rejects with the error of its body with fixed', async () => {
+    await expect(lead(undefined, 'boss', { fixed: true }, fails)).rejects.toBe(failure);
+  });
+});
+
 describe('lead with onError', () => {
   test('reports an error, resigns, and leads again after 5 s', async () => {
     await using n = await notedCluster();
@@ -48,7 +69,7 @@ test.each(['an abort', 'an abort and a close', 'a close', 'a drain', 'a crash'])
     const done = new AbortController();
     const absent = async () => (await n.store.run(operations(n.other).leaders.list())).absent;
     for (let calls = 0; calls < 3; calls++) {
-      const call = lead(n.client, 'boss', { signal: done.signal }, () => n.client.get('mailbox').then(fails));
+      const call = lead(n.client, 'boss', { signal: done.signal, onError: fails }, () => n.client.get('mailbox').then(fails));
       await expect(n.store.run(call)).rejects.toBe(failure);
     }
     await n.store.advance(15_000);

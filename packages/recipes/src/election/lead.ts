@@ -21,7 +21,7 @@ export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'
   readonly health?: LeadHealthCheck | LeadHealthOptions | undefined;
   /**
    * Called with an error of the body or of a campaign, after the process has resigned. It campaigns again 5 s later, unless this
-   * function throws. Default: none, so that `lead` rejects, and the process leaves the election.
+   * function throws. Default: a warning for an error of the body. If a campaign is refused, or with `fixed`, `lead` rejects.
    */
   readonly onError?: ((error: unknown) => unknown) | undefined;
 }
@@ -33,7 +33,7 @@ const leadOptions = new OptionTable<LeadOptions>('lead', { ...leadRules, value: 
 const immediateMs = 250;
 /** Number of such terms in a row that causes a warning. */
 const immediateTermsMax = 5;
-/** Pause after `onError`, in which another process can take over. */
+/** Pause after an error, in which another process can take over. */
 const campaignAgainMs = 5_000;
 
 /** Calls of `lead` that have rejected without recording a stop, by election. A retry reuses their `Presence`, so that none pile up. */
@@ -48,19 +48,19 @@ export type LeadBody = (leadership: Leadership) => Eventual<void, unknown>;
  *
  * `leadership.signal` aborts when the leadership is lost, `signal` is aborted or the client drains; `body` should then end soon. The next leader can
  * start only after `body` has ended, however long that takes, or when the lease has ended or the check
- * `health` fails. If `body` throws, `lead` passes
- * that error to `onError`, or rejects without that option. An error after the loss of the leadership only causes a warning.
+ * `health` fails. If `body` throws, `lead` resigns, warns or calls `onError`, and campaigns again after 5 s.
+ * An error after the loss of the leadership only causes a warning.
  *
  * With `fixed: true` the body runs once. With `fixed: 'taken'` it does not run, and the call resolves when `signal` is aborted, or
  * at once without one.
  *
- * @throws the error of the body; ConclaveError for problems that a retry cannot solve (`permission-denied`, `invalid-argument`,
- * …)
+ * @throws the error of `onError`, or with `fixed` that of the body; ConclaveError for a campaign that a retry cannot help
+ * (`permission-denied`, `invalid-argument`, …)
  * @example
  * ```ts
  * await lead(client, 'scheduler', async (leadership) => {
  *   await runScheduler(leadership.signal);
- * }, { signal: shutdown.signal, onError: console.error });
+ * }, { signal: shutdown.signal });
  * ```
  */
 export function lead(client: Namespace | undefined, name: string, options: LeadOptions | undefined, body: LeadBody): Promise<void>;
@@ -124,6 +124,11 @@ export async function lead(
   };
   const stand = (until: AbortSignal): Promise<Leadership> =>
     retry(client, { signal: until }, () => elect({ client, name, onEntered }, { ...options, signal: until }), mayRetry);
+  const warn = (err: unknown): void =>
+    client.runtime.log.error(
+      { code: 'CONCLAVE_LEADER_FAILED', err, election },
+      `leading "${election}" has failed, and this process campaigns again in 5 s`,
+    );
   const isSessionClosed = (): boolean => options.session?.state?.state === 'closed';
   const release = (): void => {
     if (failed.get(election)?.release === release) failed.delete(election);
@@ -142,10 +147,10 @@ export async function lead(
         if (leadership === undefined) {
           if (isStopped() && isRetryable(error, 'cancelled', 'client-closed', electionKind.lost)) return;
           if (isSessionClosed() || isConclaveError(error, 'client-closed') || isConclaveError(error, 'invalid-argument')) throw error;
+          if (onError === undefined) throw error;
         }
-        if (onError === undefined) throw error;
         hasFailed = true;
-        await onError(error);
+        await (onError ?? warn)(error);
         if (isClosing) return;
         hasFailed = false;
         await rest(campaignAgainMs);

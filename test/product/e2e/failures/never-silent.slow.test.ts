@@ -332,7 +332,7 @@ const table: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   },
   'a body that throws': {
     lock: 'held; call rejects its error',
-    lead: 'ends with its error; does not lead',
+    lead: 'does not lead; warns LEADER_FAILED',
     observe: 'ends with its error; nothing',
     once: 'call rejects its error',
     schedule: 'runs; warns JOB_FAILED',
