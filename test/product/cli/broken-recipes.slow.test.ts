@@ -1,7 +1,7 @@
 // Breaks each recipe in each way that the manual lists, in virtual time, and runs the command of the doctor's finding.
 import { EventEmitter, once } from 'node:events';
 import { PassThrough } from 'node:stream';
-import { campaign, config, flags, lock, register, schedule } from '@conclave/recipes';
+import { campaign, config, flags, lead, lock, register, schedule } from '@conclave/recipes';
 import { barrier, counter, ids, latch, queue, rateLimit, readLock, semaphore, shards, writeLock } from '@conclave/recipes/kit';
 import { type Notice, type Operations, operations, withoutSecrets } from '@conclave/recipes/operations';
 import { type Client, isConclaveError, prefix } from '@conclave/sdk';
@@ -80,6 +80,12 @@ function blocked(use: (client: Client) => Promise<unknown>): (scene: Scene) => P
   };
 }
 
+/** Queues as Go's mutex does, which waits for data. Our own locks would reject. */
+async function waitAsGo(client: Client): Promise<void> {
+  const lease = await client.lease.grant({ ttlSeconds: 60 });
+  await client.put(`stock/${lease.id.toString(16)}`, '', { lease });
+}
+
 const serve = async ({ signal }: { readonly signal: AbortSignal }) => signal.aborted || (await once(signal, 'abort'));
 const schema = z.object({ limit: z.number().default(1) });
 const flag = { state: 'ENABLED', variants: { on: true }, defaultVariant: 'on' } as const;
@@ -92,7 +98,7 @@ const recipes: Readonly<Record<string, Recipe>> = {
     },
     ...isGone(passesOn),
     hung: { code: 'lock-slow', cures: true },
-    refused: { fault: blocked((client) => lock(client, 'stock')), code: 'lock-blocked', cures: true },
+    refused: { fault: blocked(waitAsGo), code: 'lock-blocked', cures: true },
     full: storeFull,
   },
   'read-write lock': {
@@ -110,7 +116,7 @@ const recipes: Readonly<Record<string, Recipe>> = {
     },
     ...isGone(passesOn),
     hung: { code: 'lock-slow', cures: true },
-    refused: { fault: blocked((client) => writeLock(client, 'stock', async () => {})), code: 'lock-blocked', cures: true },
+    refused: { fault: blocked(waitAsGo), code: 'lock-blocked', cures: true },
     full: storeFull,
   },
   election: {
@@ -120,7 +126,11 @@ const recipes: Readonly<Record<string, Recipe>> = {
     },
     ...isGone(passesOn),
     hung: { unseen: 'a healthy leader also keeps its candidates waiting for good' },
-    refused: { fault: blocked((client) => campaign(client, 'stock', { value: 'peer' })), code: 'election-blocked', cures: true },
+    refused: {
+      fault: blocked((client) => lead(client, 'stock', { value: 'peer' }, async (held) => void (await serve(held)))),
+      code: 'election-blocked',
+      cures: true,
+    },
     full: storeFull,
   },
   semaphore: {

@@ -149,8 +149,10 @@ test('the commands of the findings cure them', async () => {
   await using cart = await join('cart');
   await using billing = await join('billing');
   await Promise.all([lock(cart, "-it's a"), lock(billing, 'b'), cart.put('stock/$total\x1b', '3')]);
-  for (const waiting of [lock(cart, 'b'), lock(billing, "-it's a"), lock(cart, 'stock')])
-    waiting.then((held) => held.release()).catch(() => {});
+  // Waits as Go's mutex does. Our own lock would reject.
+  const lease = await cart.lease.grant({ ttlSeconds: 60 });
+  await cart.put(`stock/${lease.id.toString(16)}`, '', { lease });
+  for (const waiting of [lock(cart, 'b'), lock(billing, "-it's a")]) waiting.then((held) => held.release()).catch(() => {});
   let isBroken = true;
   await using _job = await schedule(cart, 'nightly', '0 0 29 2 *', () => (isBroken ? Promise.reject(new Error('no database')) : undefined));
   await using _instance = await register(cart, 'cart', { id: 'one', address: '10.0.0.7:80', drainMs: 0 });

@@ -226,7 +226,7 @@ test('the error lock-timeout names the holder, and where this process took the l
   await held.release();
 
   // Key of a holder in another process.
-  await client.put(`${mine}/1f`, '10.0.0.7');
+  await client.put(`${mine}/1f`, '10.0.0.7', { lease });
   await expect(campaign(client, mine, { lease, timeoutMs: 20 })).rejects.toMatchObject({
     code: 'campaign-timeout',
     message: expect.stringContaining(`it is held as ${mine}/1f`),

@@ -123,7 +123,12 @@ export async function lead(
     pausing.release();
   };
   const stand = (until: AbortSignal): Promise<Leadership> =>
-    retry(client, { signal: until }, () => elect({ client, name, onEntered }, { ...options, signal: until }), mayRetry);
+    retry(
+      client,
+      { signal: until },
+      () => elect({ client, name, onEntered, outwaitsStray: true }, { ...options, signal: until }),
+      mayRetry,
+    );
   const warn = (err: unknown): void =>
     client.runtime.log.error(
       { code: 'CONCLAVE_LEADER_FAILED', err, election },

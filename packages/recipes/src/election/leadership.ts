@@ -73,7 +73,7 @@ export class Leadership extends Held {
  * Waits through a short outage. If one outlasts its lease (`ttlSeconds`), the call rejects with `leadership-lost`. A standby should
  * therefore use `lead`, which campaigns again.
  *
- * @throws ConclaveError `campaign-timeout`, `cancelled`, `leadership-lost`, `lease-in-use`
+ * @throws ConclaveError `campaign-timeout`, `cancelled`, `leadership-lost`, `lease-in-use`, `conflict` for data below `<name>/`
  * @example
  * ```ts
  * import { hostname } from 'node:os';

@@ -3,7 +3,7 @@ import { withCaller } from '@conclave/sdk/internal';
 import type { StartOptions } from '../core/arguments.ts';
 import { type CallOptions, callRules, OptionTable, requestOf } from '../core/options.ts';
 import { ResilientView } from '../core/resilient-view.ts';
-import { warnOfStray } from '../waitlist/holder.ts';
+import { isStray, refuseStray, warnOfStray } from '../waitlist/holder.ts';
 import { electionKind } from '../waitlist/kind.ts';
 import { checkTarget } from '../waitlist/target.ts';
 
@@ -23,7 +23,7 @@ const leaderOptions = new OptionTable<CallOptions>('leader', callRules);
 /**
  * Returns the current leader of the election `name`, or undefined if there is none.
  *
- * @throws ConclaveError `unavailable`, `deadline-exceeded`
+ * @throws ConclaveError `conflict` if a key without a lease below `<name>/` blocks the election, `unavailable`, `deadline-exceeded`
  * @example
  * ```ts
  * console.log((await leader(client, 'scheduler'))?.value);
@@ -40,7 +40,7 @@ export async function leader(
   const election = checkTarget({ client, kind: electionKind, name });
   try {
     const { kvs } = await client.list(prefix(`${election.name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, limit: 1 });
-    warnOfStray(election, kvs);
+    refuseStray(election, [kvs]);
     return kvs[0] === undefined ? undefined : toLeader(kvs[0]);
   } catch (error) {
     throw withCaller(error);
@@ -50,7 +50,7 @@ export async function leader(
 /**
  * Follows the leader of the election `name`. Emits the current leader, then each new leader and each new proclaimed value;
  * undefined means that there is no leader. Continues after lost connections and compactions, but may skip intermediate changes.
- * Completes when the client is closed.
+ * While a key without a lease below `<name>/` blocks the election, it warns, and there is no leader. Completes when the client is closed.
  *
  * @throws ConclaveError `permission-denied`, `cancelled`, … as the error of the Observable or the loop
  * @example
@@ -65,12 +65,16 @@ export function observe(client: Namespace, name: string): Feed<Leader | undefine
     let loaded = 0n;
     let revision = 0n;
     let last: { readonly first: KeyValue | undefined } | undefined;
+    let blockedBy: string | undefined;
     const notify = (): void => {
       let first: KeyValue | undefined;
       for (const kv of candidates.values()) if (first === undefined || kv.createRevision < first.createRevision) first = kv;
+      const stray = first !== undefined && isStray(first) ? first : undefined;
+      if (stray !== undefined && stray.key !== blockedBy) warnOfStray(election, [[stray]]);
+      blockedBy = stray?.key;
+      if (stray !== undefined) first = undefined;
       if (last !== undefined && isSameLeader(last.first, first)) return;
       last = { first };
-      if (first !== undefined) warnOfStray(election, [first]);
       sink.next(first && toLeader(first));
     };
     const load = (view: View): void => {

@@ -272,7 +272,7 @@ export class FleetRunner implements Runner {
     this.#isSynced = true;
     this.#heardAt = client.runtime.monotonic();
     const queue = [...kvs.values()].filter(({ key }) => key.startsWith(`${this.#keys.queue}/`));
-    warnOfStray({ client, kind: lockKind, name: this.#keys.queue }, queue);
+    warnOfStray({ client, kind: lockKind, name: this.#keys.queue }, [queue]);
     if (this.#activity.name !== 'working') this.#issues.delete('CONCLAVE_JOB_BLOCKED');
     this.#takeCopy();
     this.#act(true);

@@ -1,6 +1,6 @@
 // Tests of schedule(), once() and lead() with outages, slow runs, wrong clocks, crashes and shutdowns.
 import { setTimeout as sleep } from 'node:timers/promises';
-import { campaign, type Lock, lead, leader, lock, once, type ScheduleOptions, schedule, tryLock } from '@conclave/recipes';
+import { campaign, type Lock, lead, lock, once, type ScheduleOptions, schedule, tryLock } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
@@ -266,34 +266,6 @@ test.each([
   await c.advance(1_000);
   await client.close();
   expect([await c.run(leading), lines]).toEqual([[undefined, undefined], []]);
-});
-
-describe('a key without a lease in a queue', () => {
-  const blocked = {
-    code: 'CONCLAVE_QUEUE_BLOCKED',
-    message: expect.stringMatching(/the key stock\/42 has no lease.*If it is your data, move it/),
-  };
-
-  test('is warned of at once, and named by lock-timeout, also behind a holder', async () => {
-    const client = await c.client();
-    await c.run(lock(client, 'stock'));
-    await c.run(client.put('stock/42', '1'));
-    const waiting = expect(lock(client, 'stock', { timeoutMs: 5_000 })).rejects.toMatchObject({ ...blocked, code: 'lock-timeout' });
-    await c.advance(100);
-    expect(warnings.all).toEqual([blocked]);
-    await c.run(waiting);
-  });
-
-  test.each([
-    ['tryLock', tryLock],
-    ['leader', leader],
-  ] as const)('is warned of by %s', async (_, ask) => {
-    const client = await c.client();
-    await c.run(client.put('stock/42', '1'));
-    await c.run<unknown>((ask as typeof leader)(client, 'stock'));
-    await c.advance(1);
-    expect(warnings.all).toEqual([blocked]);
-  });
 });
 
 test('a lock that waits for its own holder is warned of', async () => {

@@ -81,7 +81,7 @@ export class Lock extends Held {
  * Does not use the server's `Lock` RPC. Another client that calls it must give each retry a new lease: as on etcd, the earlier call can
  * delete the key of a retry on the same lease.
  *
- * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`, `lock-nested`
+ * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`, `lock-nested`, `conflict` for data below `<name>/`
  * @example
  * ```ts
  * await using held = await lock(client, 'jobs/nightly');
@@ -146,7 +146,7 @@ function targetOf(client: Namespace | undefined, name: LockName, hasBody: boolea
  * Acquires the lock `name` if it has no holder and no waiting caller; otherwise returns undefined. With a body, the lock is held
  * while the body runs, as with {@link lock}. If the lock is taken, the body does not run and the call returns undefined.
  *
- * @throws ConclaveError `cancelled`, `unavailable`, `deadline-exceeded`
+ * @throws ConclaveError `cancelled`, `unavailable`, `deadline-exceeded`, `conflict` for data below `<name>/`
  * @example
  * ```ts
  * const held = await tryLock(client, 'jobs/nightly');

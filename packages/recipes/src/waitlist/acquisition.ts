@@ -1,7 +1,7 @@
 import { isConclaveError, type ListResult, type Value } from '@conclave/sdk';
 import { within } from '@conclave/sdk/internal';
 import { type Entry, enqueue, enterIfEmpty } from './entry.ts';
-import { askerOf, withHolder } from './holder.ts';
+import { askerOf, refuseStray, withHolder } from './holder.ts';
 import { retryInScope } from './retry-in-scope.ts';
 import type { Scope } from './scope.ts';
 import type { Target } from './target.ts';
@@ -52,10 +52,9 @@ export class Acquisition implements TurnRequest {
           .then(...rule.reads(queues, undefined))
           .commit();
       const { responses } = await retryInScope(client, this.scope, read, () => false);
-      const wait = rule.judge(
-        queues,
-        (responses as readonly ListResult[]).map(({ kvs }) => kvs),
-      );
+      const found = (responses as readonly ListResult[]).map(({ kvs }) => kvs);
+      const wait = rule.judge(queues, found);
+      if (wait !== undefined && wait.wakes.length > 0) refuseStray(this.target, found);
       if (wait?.wakes.length !== 0) return wait !== undefined;
     }
   }

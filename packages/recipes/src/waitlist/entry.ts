@@ -13,7 +13,7 @@ import {
   type Value,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
-import { isReader, warnOfStray } from './holder.ts';
+import { isReader, refuseStray } from './holder.ts';
 import { LeaseState } from './lease-state.ts';
 import type { TurnRule } from './turn.ts';
 import { copyable, guardFailed, type Waiter, writeTo } from './waiter.ts';
@@ -72,7 +72,8 @@ export async function enterIfEmpty(request: EntryRequest, onlyIf: Comparison | u
   if (result.succeeded) return { token: revision, revision, found: [] };
   const oldest = result.responses.map(({ kvs }) => kvs[0]);
   if (onlyIf === undefined && oldest.every((one) => one === undefined)) throw guardFailed(lease);
-  for (const [at, { kvs }] of result.responses.entries()) warnOfStray(waiter, kvs, queues[at]);
+  const found = result.responses.map(({ kvs }) => kvs);
+  refuseStray(waiter, found);
   const token = await resume(request, oldest);
   return token === undefined ? undefined : { token, revision, found: [] };
 }

@@ -113,15 +113,32 @@ async function readOthers(caller: Target | Waiter, queue: string): Promise<reado
   return 'keys' in caller ? kvs.filter(({ key }) => !caller.keys.includes(key)) : kvs;
 }
 
-/** Warns if one of these keys of a queue has no lease. etcd's own mutex waits for such a key too. */
-export function warnOfStray({ client, kind, name }: Target, kvs: readonly KeyValue[], queue: string = name): void {
-  const stray = kvs.find(isStray);
-  if (stray === undefined) return;
-  const message = `${kind.noun} ${name} is blocked: ${explainStray(queue, stray)}`;
-  client.runtime.log.warn({ code: 'CONCLAVE_QUEUE_BLOCKED', [kind.noun]: name, key: stray.key }, message);
+/** @throws ConclaveError `conflict` if a key that was found in a queue has no lease. etcd's own mutex would wait for it for ever */
+export function refuseStray(target: Target, found: readonly (readonly KeyValue[])[]): void {
+  const error = strayError(target, found);
+  if (error !== undefined) throw error;
 }
 
-function isStray({ lease }: KeyValue): boolean {
+/** Warns where {@link refuseStray} throws. For recipes that keep running, and go on once the key is gone. */
+export function warnOfStray(target: Target, found: readonly (readonly KeyValue[])[]): void {
+  const { client, kind, name } = target;
+  const error = strayError(target, found);
+  if (error !== undefined)
+    client.runtime.log.warn({ code: 'CONCLAVE_QUEUE_BLOCKED', [kind.noun]: name, key: error.details?.['key'] }, error.message);
+}
+
+/** @param found - keys of each queue. Further lists, such as the limit of a semaphore, do not count */
+function strayError({ kind, name, queues = [name] }: Target, found: readonly (readonly KeyValue[])[]): ConclaveError | undefined {
+  for (const [at, queue] of queues.entries()) {
+    const stray = found[at]?.find(isStray);
+    if (stray === undefined) continue;
+    const message = `${kind.noun} ${name} is blocked: ${explainStray(queue, stray)}`;
+    return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { name, key: stray.key } });
+  }
+  return undefined;
+}
+
+export function isStray({ lease }: KeyValue): boolean {
   return lease === 0n;
 }
 

@@ -14,6 +14,8 @@ export interface Target {
   readonly rule?: TurnRule | undefined;
   /** Further condition for a call that does not wait. If it fails, the call writes nothing. */
   readonly onlyIf?: Comparison | undefined;
+  /** Whether the call warns of a key without a lease in its queue, and waits until it is gone. Default: it rejects. */
+  readonly outwaitsStray?: boolean | undefined;
   /** Whether a body runs once the waiter has its turn. */
   readonly hasBody?: boolean | undefined;
   /** Called once the caller's key is in the queue. Returns a cleanup, which runs if the key is removed while its lease lives on. */
@@ -24,9 +26,9 @@ export interface Target {
  * Validates what a caller contends for, and converts the name to text. Rejects names such as `undefined`, which JavaScript code
  * can pass by mistake: all such callers would wait for the same lock. Accepts numbers, because they have only one text form.
  */
-export function checkTarget({ client, kind, name, queues, rule, onlyIf, onEntered }: Target): Target {
+export function checkTarget({ client, kind, name, queues, rule, onlyIf, outwaitsStray, onEntered }: Target): Target {
   assertClient(client);
-  return { client, kind, name: toName(name, kind.subject), queues, rule, onlyIf, onEntered };
+  return { client, kind, name: toName(name, kind.subject), queues, rule, onlyIf, outwaitsStray, onEntered };
 }
 
 export function timeoutError({ kind, name }: Target, timeoutMs: number): ConclaveError {

@@ -3,9 +3,10 @@ import { recipeError } from '../core/errors.ts';
 import { ClientState } from './client-state.ts';
 import { ttlSecondsDefault } from './contend-options.ts';
 import type { Entry } from './entry.ts';
-import { logWaiting, warnOfStray } from './holder.ts';
+import { logWaiting, refuseStray, warnOfStray } from './holder.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
 import type { Scope } from './scope.ts';
+import type { Target } from './target.ts';
 import type { TurnRule, Wait, Wake } from './turn.ts';
 import { isTransient, type ReadResults, unwatchedMs, type Waiter, writeTo } from './waiter.ts';
 
@@ -20,6 +21,7 @@ export interface TurnRequest {
   readonly scope: Scope;
   /** False if the call gives up instead of waiting for other processes. */
   readonly mayWait: boolean;
+  readonly target: Pick<Target, 'outwaitsStray'>;
 }
 
 /**
@@ -28,7 +30,11 @@ export interface TurnRequest {
  * The turn counts only if the keys of the waiter are read in the same transaction: between two reads, the lease could end and another
  * contender could have its turn.
  */
-export async function waitForTurn(waiter: Waiter, entry: Entry, { rule, scope, mayWait }: TurnRequest): Promise<bigint | undefined> {
+export async function waitForTurn(
+  waiter: Waiter,
+  entry: Entry,
+  { rule, scope, mayWait, target }: TurnRequest,
+): Promise<bigint | undefined> {
   const { client, kind, name, queues, keys, token, lease } = waiter;
   const gone = (): Error => recipeError(kind.lost, `the place in the queue for ${kind.noun} ${name} is gone`);
   let { found, revision } = entry;
@@ -50,8 +56,9 @@ export async function waitForTurn(waiter: Waiter, entry: Entry, { rule, scope, m
     const wait = rule.judge(queues, found);
     if (wait === undefined) break;
     if (wait.wakes.length === 0) continue;
+    if (target.outwaitsStray === true) warnOfStray(waiter, found);
+    else refuseStray(waiter, found);
     if (!mayWait) return undefined;
-    for (const [at, queue] of queues.entries()) warnOfStray(waiter, found[at] ?? [], queue);
     waiter.blockedIn = wait.queue;
     results = await untilWoken(waiter, scope, { ...wait, startRevision: revision + 1n, reads });
   }

@@ -309,9 +309,9 @@ const table: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     flags: 'synced, 0 issues; call rejects no-space',
   },
   'an invalid stored value': {
-    lock: 'held; call rejects lock-timeout; warns QUEUE_BLOCKED',
+    lock: 'held; call rejects conflict',
     lead: 'does not lead; warns QUEUE_BLOCKED',
-    observe: 'not a candidate; warns QUEUE_BLOCKED',
+    observe: 'no leader; warns QUEUE_BLOCKED',
     once: 'ran: false',
     schedule: 'runs; warns JOB_RECORD_INVALID',
     register: 'call works',

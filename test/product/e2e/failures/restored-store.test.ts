@@ -94,7 +94,7 @@ describe('a store that is behind a revision that the client has seen', () => {
       await write(writer, 'conclave/config/1/shared/limit', limit);
       await write(writer, 'conclave/flags/1/shop/flag/new', flag);
       await write(writer, 'conclave/services/1/cart/instances/one', `{"address":"10.0.0.${limit}:80"}`);
-      await write(writer, 'boss/1', limit);
+      await store.run(writer.put('boss/1', limit, { ttlSeconds: 3_600 }));
     };
     await fill(client, '1');
     await write(client, 'other', '', 20);

@@ -1,5 +1,5 @@
 // Tests of the status and the doctor in virtual time. test/product/cli has those with processes, etcd and TLS.
-import { campaign, config, lock, register, schedule } from '@conclave/recipes';
+import { campaign, config, lead, lock, register, schedule } from '@conclave/recipes';
 import { type ClusterStatus, type Diagnosis, operations } from '@conclave/recipes/operations';
 import { connect, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
@@ -238,7 +238,10 @@ describe('the recipes', () => {
     await c.run(lock(cart, 'a'));
     const { token } = await c.run(lock(billing, 'b'));
     await c.run(Promise.all([client.put('stock/total', '3'), client.put('boss/name', 'ada')]));
-    for (const waiting of [lock(cart, 'b'), lock(billing, 'a'), lock(cart, 'stock'), campaign(cart, 'boss', { value: 'web-1' })])
+    // Waits as Go's mutex does. Our own lock would reject.
+    const lease = await c.run(cart.lease.grant({ ttlSeconds: 60 }));
+    await c.run(cart.put(`stock/${lease.id.toString(16)}`, '', { lease }));
+    for (const waiting of [lock(cart, 'b'), lock(billing, 'a'), lead(cart, 'boss', { value: 'web-1' }, async () => {})])
       waiting.catch(() => {});
     await c.run(schedule(cart, 'failing', '*/20 * * * * *', () => Promise.reject(new Error('no database'))));
     await c.run((await c.run(schedule(cart, 'retired', '* * * * * *', () => {}))).close());

@@ -116,14 +116,15 @@ onEveryTarget('operations on locks and elections', (target) => {
     });
     await eventually('the empty list', () => now?.locks.length === 0);
     await target.namespace.put('a/data', 'x');
-    const waiting = lock(target.namespace, 'a');
+    // Waits as Go's mutex does. Our own lock would reject.
+    const lease = await target.namespace.lease.grant({ ttlSeconds: 60 });
+    await target.namespace.put(`a/${lease.id.toString(16)}`, '', { lease });
     await eventually('the blocked lock', () => now?.locks[0]?.blockedBy === 'a/data');
     expect(now?.locks).toMatchObject([{ holder: null, waiters: [{}] }]);
     await expect(ops.locks.release('a', { token: now?.locks[0]?.waiters[0]?.token ?? '' })).rejects.toThrow('waits for the key a/data');
     await target.namespace.delete('a/data');
-    const held = await waiting;
-    await eventually('the holder', () => now?.locks[0]?.holder?.key === held.key);
-    await held.release();
+    await eventually('the holder', () => now?.locks[0]?.holder?.lease === lease.id.toString(16));
+    await lease.revoke();
     await eventually('no lock', () => now?.locks.length === 0);
     feed.unsubscribe();
   });
