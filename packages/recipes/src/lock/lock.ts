@@ -130,7 +130,9 @@ function targetOf(client: Namespace | undefined, name: LockName, hasBody: boolea
   const names = new Set(Array.from(name as readonly string[], (one) => toName(one, lockKind.subject)));
   if (names.size === 0) throw invalidArgument('a lock needs a name, but the list is empty');
   if (names.size > namesMax)
-    throw invalidArgument(`a lock takes 1 to ${namesMax} names, not ${names.size}: for more, lock one name that stands for all of them`);
+    throw invalidArgument(
+      `a lock takes 1 to ${namesMax} names, not ${names.size}: for more, use one name that stands for all of them. Every caller must then take that name, also for a single item, because it does not exclude the holders of the others`,
+    );
   const queues = [...names];
   for (const outer of queues) {
     const inner = queues.find((one) => one.startsWith(`${outer}/`));

@@ -46,7 +46,10 @@ test('callers that name the same locks in opposite orders do not deadlock', asyn
 
 test.each([
   [['a', 'b', 'a/1'], 'the names a and a/1 cannot be locked together'],
-  [Array.from({ length: 65 }, (_, at) => `${at}`), 'a lock takes 1 to 64 names, not 65'],
+  [
+    Array.from({ length: 65 }, (_, at) => `${at}`),
+    'not 65: for more, use one name that stands for all of them. Every caller must then take that name',
+  ],
   [[], 'the list is empty'],
   [['a', undefined], 'needs a name'],
 ])('a lock refuses a bad list of names without a call: %#', async (names, message) => {
