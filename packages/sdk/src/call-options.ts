@@ -89,7 +89,7 @@ export const watchOptions: KnownOptions<WatchOptions> = new KnownOptions('watch'
   bufferedEventsMax: true,
   bufferedBytesMax: true,
   onCompacted: true,
-  endOnNewCluster: true,
+  skipsProgress: true,
   signal: true,
 });
 

@@ -187,7 +187,7 @@ export class JobStore {
   /** Watches the keys, but not the new keys of the lock. Returns a function that stops watching. */
   watch(after: bigint, onEvent: (event: WatchEvent) => void, onError: (error: unknown) => void): () => void {
     const { client, keys } = this.#init;
-    const options = { startRevision: after + 1n, endOnNewCluster: true };
+    const options = { startRevision: after + 1n, skipsProgress: true };
     const details = this.watchesSlots ? prefix(keys.details) : range(keys.definition, keys.scheduled);
     const targets = this.limitedBy === undefined ? [keys.record, details, prefix(keys.control)] : [keys.record];
     // The queue is watched last. After a reconnect, a release that arrived before the end of its run would look like a crash.

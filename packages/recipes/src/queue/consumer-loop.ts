@@ -403,7 +403,7 @@ class ConsumerLoop {
       const fail = (error: unknown): void =>
         isRetryable(error, 'compacted') ? void undo.push(later(space.runtime, rewatchMs, wake)) : reject(error);
       const watch = (target: Target, next: (event: WatchEvent) => void, ignore?: WatchOptions['ignore']): void => {
-        const watching = space.watch(target, { startRevision: revision + 1n, ignore, endOnNewCluster: true });
+        const watching = space.watch(target, { startRevision: revision + 1n, ignore, skipsProgress: true });
         const subscription = watching.subscribe({ next, error: fail, complete: wake });
         undo.push(() => subscription.unsubscribe());
       };
@@ -460,7 +460,7 @@ class ConsumerLoop {
 
   /** Notices a key that was deleted, or a lease that was revoked, sooner than the next renewal would. */
   #watchOwnKey(revision: bigint): void {
-    const subscription = this.#space.watch(this.#ownKey, { startRevision: revision + 1n, endOnNewCluster: true }).subscribe({
+    const subscription = this.#space.watch(this.#ownKey, { startRevision: revision + 1n, skipsProgress: true }).subscribe({
       next: ({ type }) => type === 'delete' && this.#lose(),
       error: (error: unknown) => {
         if (!isConclaveError(error, 'compacted')) return this.#lose(error);

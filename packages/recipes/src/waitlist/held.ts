@@ -420,7 +420,7 @@ export class Held implements AsyncDisposable {
   /** Detects that a key was deleted manually, in which case the place is lost although the lease exists. */
   #watch(own: string, startRevision: bigint): void {
     const { client } = this.waiter;
-    const subscription = client.watch(own, { startRevision, ignore: 'put', endOnNewCluster: true }).subscribe({
+    const subscription = client.watch(own, { startRevision, ignore: 'put', skipsProgress: true }).subscribe({
       next: () => this.#lose('its key was deleted'),
       error: (error: unknown) => {
         if (isConclaveError(error, 'compacted')) void this.#recheckKey(own);

@@ -91,7 +91,7 @@ function untilWoken(
     // A closed client completes its watches. The next read reports that as well, even if the lease belongs to another client.
     const watch = ({ keys, onPut }: Wake) =>
       client
-        .watch(keys, { startRevision, ignore: onPut ? undefined : 'put', endOnNewCluster: true })
+        .watch(keys, { startRevision, ignore: onPut ? undefined : 'put', skipsProgress: true })
         .subscribe({ next: () => predecessor?.successor?.areReadsSent || resolve(), error: onError, complete: resolve });
     const [only] = wakes;
     const isPlain = wakes.length === 1 && own.length === 1 && only?.onPut === false;

@@ -31,7 +31,7 @@ export function watchFeed(hub: WatchHub, prefix: KeyPrefix, target: Target, opti
       ignore: options.ignore,
       progressNotify: options.progressNotify ?? false,
       fragment: options.fragment ?? true,
-      endsWithCluster: options.endOnNewCluster ?? false,
+      skipsProgress: options.skipsProgress ?? false,
     },
     // The server takes 0 as "from now", as this client does without the option.
     startRevision: startRevision === undefined ? undefined : toCounter(startRevision, 'startRevision') || undefined,

@@ -251,7 +251,7 @@ export class HeldKey extends Hold {
   /** Watches the key until the lease ends. Events from before the last put only cause another check. */
   #watch(sessionLease: SessionLease, startRevision: bigint): void {
     if (this.#stopWatching !== undefined || !this.isCurrent(sessionLease)) return;
-    const subscription = this.host.namespace.watch(this.keyBytes, { startRevision, endOnNewCluster: true }).subscribe({
+    const subscription = this.host.namespace.watch(this.keyBytes, { startRevision, skipsProgress: true }).subscribe({
       next: (event) => this.#onEvent(event, sessionLease),
       error: (error: unknown) => {
         this.#stopWatching = undefined;

@@ -39,8 +39,7 @@ export class QuietProgress {
 
   onCreated(watcher: Watcher, revision: number): void {
     if (this.#requests > this.#answers) this.#created.set(watcher, { revision, requests: this.#requests });
-    // Watches with `endsWithCluster`, as in the recipes, recover from `compacted` themselves, and need no progress requests.
-    if (this.#timer === undefined && !watcher.endsWithCluster) this.#schedule();
+    if (this.#timer === undefined && !watcher.skipsProgress) this.#schedule();
   }
 
   /** Counts a progress request, whoever has made it. */

@@ -59,14 +59,14 @@ export class Relist {
    *
    * @param onPinned - called when "now" has a revision, which may be long before all keys are read
    */
-  async begin(startRevision: number | undefined, onPinned: (() => void) | undefined): Promise<number> {
+  async begin(startRevision: number | undefined, onPinned: () => void): Promise<number> {
     if (startRevision === undefined) {
       const { key } = this.#spec;
       const range = this.#reportsDeletions ? this.#spec : { key, rangeEnd: noBytes };
       let first: number | undefined;
       const onRevision = (pinned: number): void => {
         first ??= pinned;
-        onPinned?.();
+        onPinned();
       };
       const { revision, kvs } = await pinnedList(this.#engine, [range], this.#life.signal, { keysOnly: true, onRevision });
       first ??= revision;

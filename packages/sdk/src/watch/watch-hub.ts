@@ -147,6 +147,8 @@ class Subscription implements WatchHandle, WatchSink {
   #progressRequests: ProgressRequests | undefined;
   /** Whether the watch has a position in the history of the store. */
   #hasBegun = false;
+  /** Set from the notice of a new cluster until the watch begins to read its keys again. */
+  #newCluster: ConclaveError<'compacted'> | undefined;
   #isCreated = false;
   #isPaused = false;
   #isEnded = false;
@@ -164,8 +166,13 @@ class Subscription implements WatchHandle, WatchSink {
       return;
     }
     if (startRevision === undefined) this.#releaseWrites = this.#hub.engine.startingWatches.add(this.#spec);
+    else this.#hasBegun = true;
     if (this.#relist !== undefined) {
-      this.#relist.begin(startRevision, this.#releaseWrites).then(
+      const onPinned = (): void => {
+        this.#hasBegun = true;
+        this.#releaseWrites?.();
+      };
+      this.#relist.begin(startRevision, onPinned).then(
         (start) => this.#begin(start),
         (error) => this.#fail(error),
       );
@@ -241,25 +248,30 @@ class Subscription implements WatchHandle, WatchSink {
   }
 
   onFailure(error: ConclaveError): void {
-    if (this.#relist !== undefined && isConclaveError(error, 'compacted')) this.#readAnew(this.#relist, error);
+    if (this.#relist !== undefined && isConclaveError(error, 'compacted')) this.#readAnew((this.#watcher as Watcher).next, error);
     else this.#fail(error);
   }
 
   onStoreChange({ wentBack, error }: StoreChange): void {
-    if (this.#hasBegun && (wentBack || this.#spec.endsWithCluster === true)) this.#fail(error);
+    if (!this.#hasBegun || this.#isEnded) return;
+    if (wentBack || this.#relist === undefined) this.#fail(error);
+    else if (this.#watcher !== undefined) this.#readAnew(0, error);
+    // The read that is under way may mix both clusters, so another one follows it.
+    else this.#newCluster = error;
   }
 
   #fail(error: ConclaveError): void {
     if (this.#end(error)) this.#sink.onFailure(error);
   }
 
-  #readAnew(relist: Relist, compacted: ConclaveError<'compacted'>): void {
-    const { next } = this.#watcher as Watcher;
-    // The server has already removed the watch from its stream. The next one gets a new id.
+  /** @param next - first revision whose writes were not delivered; 0 in a new cluster, where any key may differ */
+  #readAnew(next: number, compacted: ConclaveError<'compacted'>): void {
+    if (this.#watcher !== undefined) this.#stream?.remove(this.#watcher);
+    this.#newCluster = undefined;
     this.#watcher = undefined;
     this.#stream = undefined;
     this.#progressRequests?.onBroken();
-    relist.read(next, compacted).then(
+    this.#relist?.read(next, compacted).then(
       () => this.#deliverRelisted(),
       (error) => this.#fail(error),
     );
@@ -277,6 +289,10 @@ class Subscription implements WatchHandle, WatchSink {
     this.#releaseWrites?.();
     this.#releaseWrites = undefined;
     if (this.#isEnded) return;
+    if (this.#newCluster !== undefined) {
+      this.#readAnew(0, this.#newCluster);
+      return;
+    }
     this.#read = undefined;
     this.#hasBegun = true;
     this.#watcher = new Watcher(this.#hub.newId(), this.#spec, startRevision, this);

@@ -62,15 +62,18 @@ export interface WatchOptions {
    * 'put'`, the server still sends puts to the client, and the watch ends with `compacted` where it would need the scope
    * `everything`. While a range is read again, all of it is held in memory.
    *
+   * A cluster with a new id, as after a restore, counts as a compaction, and `relist` then emits a put for every key. If the store is
+   * behind a revision that the client has seen, every watch ends with `compacted`.
+   *
    * Default: `fail`.
    */
   readonly onCompacted?: 'fail' | 'relist' | undefined;
   /**
-   * Ends the watch with `compacted` when the cluster gets a new id, as after a restore. Use it if the watch keeps a copy of keys:
-   * the new cluster may hold other keys at the same revision. Every watch ends in this way when the store is behind a revision
-   * that the client has seen. Default: false; the watch continues at its revision.
+   * Spares the store the periodic progress requests of this watch. For recipes, which recover from `compacted` themselves.
+   *
+   * @hidden
    */
-  readonly endOnNewCluster?: boolean | undefined;
+  readonly skipsProgress?: boolean | undefined;
   /**
    * Ends the watch with the error `cancelled` when aborted. To end it without an error, unsubscribe, leave the loop, or close the
    * watch.

@@ -36,8 +36,8 @@ export interface WatchSpec extends WireRange {
    * on the stream starts in the future, which is the case for a watch that is up to date. Default: false.
    */
   readonly startsEarly?: boolean;
-  /** Ends the watch when the cluster gets a new id. Default: false. */
-  readonly endsWithCluster?: boolean;
+  /** Causes no periodic progress requests. Default: false. */
+  readonly skipsProgress?: boolean;
 }
 
 /** Consequence of a response for the stream that received it. */
@@ -83,8 +83,8 @@ export class Watcher {
     return this.#spec.key;
   }
 
-  get endsWithCluster(): boolean {
-    return this.#spec.endsWithCluster === true;
+  get skipsProgress(): boolean {
+    return this.#spec.skipsProgress === true;
   }
 
   /** Number of delivered events, each counted once. */

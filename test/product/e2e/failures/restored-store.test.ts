@@ -36,11 +36,20 @@ async function replace(fill: (writer: Client) => Promise<unknown>, clusterToken 
   return writer;
 }
 
-function watch(options: Pick<WatchOptions, 'onCompacted' | 'endOnNewCluster'> = {}): { values: string[]; error?: unknown } {
+function watch(options: Pick<WatchOptions, 'onCompacted'> = {}): { values: string[]; error?: unknown } {
   const seen: { values: string[]; error?: unknown } = { values: [] };
   client.watch(prefix('k/'), options).subscribe({
     next: (event) => void seen.values.push('value' in event ? event.value : ''),
     error: (error) => Object.assign(seen, { error }),
+  });
+  return seen;
+}
+
+function relisted(startRevision?: bigint): string[] {
+  const seen: string[] = [];
+  client.watch(prefix('k/'), { onCompacted: 'relist', startRevision }).subscribe({
+    next: (event) => void seen.push('key' in event ? `${event.type} ${event.key}` : event.type),
+    error: () => void seen.push('error'),
   });
   return seen;
 }
@@ -161,21 +170,36 @@ describe('a store that is behind a revision that the client has seen', () => {
   });
 });
 
-test('a new cluster id makes views read again and locks check their key, while watches go on', async () => {
+test('a new cluster id makes views read again and locks check their key, and ends a watch or makes it relist', async () => {
   await write(client, 'k/a', 'old');
+  await write(client, 'k/gone', 'old');
   const held = await store.run(lock(client, 'job', { ttlSeconds: 3_600 }));
   const view = await store.run(client.view(prefix('k/')));
   const plain = watch();
-  const copying = watch({ endOnNewCluster: true });
+  const relisting = relisted();
   await store.time.advance(10);
   await replace(async (writer) => {
     await write(writer, 'k/a', 'new');
     await write(writer, 'other', '', 5);
     await write(writer, 'k/b', 'later');
   }, 'restored');
-  expect([view.get('k/a')?.value, held.isHeld, plain]).toEqual(['new', false, { values: ['later'] }]);
-  expect(copying.error).toMatchObject({ code: 'compacted', message: expect.stringContaining('the cluster has a new id') });
+  expect([view.get('k/a')?.value, held.isHeld, plain.values]).toEqual(['new', false, []]);
+  await write(client, 'k/c', 'last');
+  await store.time.advance(10);
+  expect(relisting).toEqual(['resync', 'put k/a', 'put k/b', 'delete k/gone', 'put k/c']);
+  expect(plain.error).toMatchObject({ code: 'compacted', message: expect.stringContaining('the cluster has a new id') });
   expect(warnings.codes()).not.toContain('CONCLAVE_STORE_WENT_BACK');
+});
+
+test('a watch that starts at a revision of the old cluster relists in the new one', async () => {
+  const { revision } = await store.run(client.put('k/a', 'old'));
+  await store.start({ clusterToken: 'restored' });
+  const writer = await store.connect();
+  await write(writer, 'k/a', 'new');
+  await write(writer, 'other', '', 5);
+  const seen = relisted(revision + 1n);
+  await store.time.advance(3_000);
+  expect(seen).toEqual(['resync', 'put k/a']);
 });
 
 test.each([

@@ -318,7 +318,7 @@ export function watchParts(client: Namespace, parts: Parts, source: ListingSourc
   const { signal, setSynced, fail, end } = source;
   for (const target of targets)
     client
-      .watch(target, { startRevision: revision + 1n, endOnNewCluster: true, signal })
+      .watch(target, { startRevision: revision + 1n, skipsProgress: true, signal })
       .subscribe({ next: onEvent, error: (error: unknown) => signal.aborted || fail(error), complete: end });
   // A watch waits in silence while the store is away. A view of one key reports that.
   const sentinel = new ResilientView({

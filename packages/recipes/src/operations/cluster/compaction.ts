@@ -70,6 +70,8 @@ export class Compaction {
       // The watch may have gone to a frozen member, while the reads show that the cluster serves.
       () => undefined,
     );
+    // A store that was replaced meanwhile ends the watch with the same error, but with its current revision.
+    if (found !== undefined && (await isKept(found - 1n))) return undefined;
     this.#revision = found ?? 0n;
     return found;
   }
