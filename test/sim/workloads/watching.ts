@@ -37,13 +37,7 @@ export class Watching {
   }
 
   #watchAll(startRevision: number): void {
-    this.#watch(
-      '\0',
-      '\0',
-      { startRevision, prevKv: true },
-      (compactRevision) => this.#watchAll(compactRevision),
-      Number.POSITIVE_INFINITY,
-    );
+    this.#watch('\0', '\0', { startRevision, prevKv: true }, (next) => this.#watchAll(next), Number.POSITIVE_INFINITY);
   }
 
   #watchSome(): void {
@@ -66,7 +60,7 @@ export class Watching {
       readonly ignore?: 'put' | 'delete';
       readonly progressNotify?: boolean;
     },
-    again: (compactRevision: number) => void,
+    again: (startRevision: number) => void,
     forMs: number,
   ): void {
     if (this.#isStopped) return;
@@ -93,7 +87,9 @@ export class Watching {
         error: (error: unknown) => {
           if (!isOpen || !isAlive()) return;
           close();
-          if (isConclaveError(error, 'compacted')) again(Number(error.details?.compactRevision ?? 1n));
+          // The changes at the compacted revision may lack their previous values, and then end the watch again.
+          if (isConclaveError(error, 'compacted'))
+            again(Math.max(Number(error.details?.compactRevision), (options.startRevision ?? 0) + 1));
           else if (!isTrouble(error) && !isConclaveError(error, 'client-closed'))
             world.findings.add('watch-error', `${name}: ${String(error)}`);
           else runtime.timer(100, () => again(options.startRevision ?? 1));

@@ -27,7 +27,7 @@ export class WatchEvent {
   readonly type: 'put' | 'delete';
   /** The key after the change. For a deletion, it has only the key, and the revision of the deletion as `modRevision`. */
   readonly kv: KeyValue;
-  /** The key before the change, if requested with `prevKv`, if it existed, and if it is not compacted. */
+  /** The key before the change, if requested with `prevKv`, and if it existed. */
   readonly prevKv: KeyValue | undefined;
   /**
    * Number of earlier changes to the key that were skipped because a slow loop had not read them. Always 0 unless `overflow` is

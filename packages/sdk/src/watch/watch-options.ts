@@ -8,7 +8,7 @@ export interface WatchOptions {
    * available.
    */
   readonly startRevision?: Integer | undefined;
-  /** Includes the previous state of the key in each event. Default: false. */
+  /** Includes the previous state of the key in each event. If that state is compacted, {@link onCompacted} applies. Default: false. */
   readonly prevKv?: boolean | undefined;
   /** Kind of changes to omit. Default: none. */
   readonly ignore?: 'put' | 'delete' | undefined;

@@ -40,6 +40,8 @@ export interface WatchSpec extends WireRange {
   readonly skipsProgress?: boolean;
 }
 
+const prevKvCure = "start after that revision, leave out prevKv, or use onCompacted: 'relist'";
+
 /** Consequence of a response for the stream that received it. */
 export type Verdict = 'go-on' | 'ended' | 'recreate' | 'token-refused' | 'denied';
 
@@ -178,6 +180,13 @@ export class Watcher {
     const last = fresh.at(-1);
     // The whole batch may consist of duplicates.
     if (last === undefined) return;
+    // A server accepts a watch at the compacted revision, but no longer has the values before it.
+    const partial = this.#spec.prevKv ? fresh.findLast(lacksPrevKv) : undefined;
+    if (partial !== undefined) {
+      const revision = modRevisionOf(partial);
+      this.fail(compacted(`the watch asks for prevKv, but the values before revision ${revision} are compacted: ${prevKvCure}`, revision));
+      return;
+    }
     this.#next = modRevisionOf(last) + 1;
     this.#delivered += fresh.length;
     this.#sink.onEvents(fresh);
@@ -201,7 +210,8 @@ export class Watcher {
         this.#startsEarly = false;
         return 'recreate';
       }
-      this.fail(compacted(this.#next, compactRevision));
+      const message = `the watch needs changes from revision ${this.#next} on, but those before revision ${compactRevision} are compacted`;
+      this.fail(compacted(message, compactRevision));
       return 'ended';
     }
     // The client did not ask for this, because it removes a watch before it cancels it. Without a reason, or with a temporary
@@ -230,11 +240,11 @@ function wholeRevisions(events: readonly Event[]): number {
   return events.findIndex((event) => modRevisionOf(event) === modRevisionOf(last));
 }
 
-function compacted(next: number, compactRevision: number): ConclaveError<'compacted'> {
-  return new ConclaveError({
-    code: 'compacted',
-    message: `the watch needs changes from revision ${next} on, but those before revision ${compactRevision} are compacted`,
-    outcome: 'not-applied',
-    details: { compactRevision: BigInt(compactRevision) },
-  });
+/** A deletion has the version 0, so only a creation has no previous value. */
+function lacksPrevKv({ kv, prevKv }: Event): boolean {
+  return prevKv === undefined && kv?.version !== 1;
+}
+
+function compacted(message: string, compactRevision: number): ConclaveError<'compacted'> {
+  return new ConclaveError({ code: 'compacted', message, outcome: 'not-applied', details: { compactRevision: BigInt(compactRevision) } });
 }

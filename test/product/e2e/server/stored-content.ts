@@ -29,7 +29,13 @@ export async function storedContent(client: Client, oldest: bigint): Promise<Sto
     leases.push(`${id} of ${lease?.grantedTtlSeconds} s with ${lease?.keys.toSorted().join(' ')}`);
   }
   const events: string[] = [];
-  for await (const { type, kv, prevKv } of client.watch(allKeys(), { startRevision: oldest, prevKv: true })) {
+  // The values before the oldest revision are gone, so its changes are read without them.
+  for await (const { type, kv } of client.watch(allKeys(), { startRevision: oldest })) {
+    if (kv.modRevision === oldest) events.push(`${type} ${rowOf(kv)}`);
+    if (kv.modRevision > oldest || oldest === revision) break;
+  }
+  const later = oldest < revision ? client.watch(allKeys(), { startRevision: oldest + 1n, prevKv: true }) : [];
+  for await (const { type, kv, prevKv } of later) {
     events.push(`${type} ${rowOf(kv)}${prevKv === undefined ? '' : `, was ${rowOf(prevKv)}`}`);
     if (kv.modRevision >= revision) break;
   }

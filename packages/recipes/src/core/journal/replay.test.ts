@@ -41,3 +41,16 @@ test.for([0, 8_000])('a history that the server sends after %i ms is complete', 
 test('a history that the server does not send is an error', async () => {
   await expect(replayWithDelay(600_000)).rejects.toThrow('has stopped sending its history');
 });
+
+test.for([0n, 2n])('a history after revision %d begins after a compacted change, whose previous value is gone', async (after) => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  await c.run(client.put('k', 'a'));
+  const { revision: compacted } = await c.run(client.put('k', 'b'));
+  await c.compact();
+  const { revision: upTo } = await c.run(client.put('k', 'c'));
+  const previous: unknown[] = [];
+  const history = { targets: ['k'], after, upTo, add: ({ prevKv }: WatchEvent) => previous.push(prevKv?.value), restart() {} };
+  expect(await c.run(replayHistory(client, history, {}))).toBe(compacted);
+  expect(previous).toEqual(['b']);
+});
