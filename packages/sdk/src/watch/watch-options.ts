@@ -4,8 +4,8 @@ import type { WatchCreated, WatchEvent, WatchProgress, WatchResync } from './wat
 export interface WatchOptions {
   /**
    * First revision to deliver changes of; it may lie in the past or in the future. Default: now. Each subscription then makes a
-   * linearizable read when it starts, and delivers all changes after it. See {@link onCompacted} for revisions that are no longer
-   * available.
+   * linearizable read when it starts, and delivers all changes after it. Another client's write can come between the subscription and
+   * that read: see {@link notifyCreated}. See {@link onCompacted} for revisions that are no longer available.
    */
   readonly startRevision?: Integer | undefined;
   /** Includes the previous state of the key in each event. If that state is compacted, {@link onCompacted} applies. Default: false. */
