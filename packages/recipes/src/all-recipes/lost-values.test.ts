@@ -19,13 +19,9 @@ const stores: [string, Store][] = [
   ['metadata', (client, metadata) => register(client, 'cart', { address: 'cart:80', metadata, drainMs: 0 })],
 ];
 
-async function warningsOf(store: Store, value: unknown): Promise<string[]> {
+async function stored(store: Store, value: unknown): Promise<void> {
   await using c = await cluster({ size: 1 });
-  const warnings: string[] = [];
-  const warn = ({ code }: { code?: string }, message: string): void => void (code === 'CONCLAVE_VALUE_LOST' && warnings.push(message));
-  const client = await c.client({ log: { debug() {}, info() {}, warn, error: warn } });
-  await c.run(store(client, value as never));
-  return warnings;
+  await c.run(store(await c.client(), value as never));
 }
 
 class Order {
@@ -36,21 +32,22 @@ class Order {
 describe.each(stores)('%s', (_, store) => {
   test('refuses a value that would be lost whole', async () => {
     for (const value of [new Set([1]), new Error('why'), Promise.resolve(1), new ArrayBuffer(1)])
-      await expect(warningsOf(store, value)).rejects.toThrow('which JSON cannot hold');
+      await expect(stored(store, value)).rejects.toThrow('which JSON cannot hold');
   });
 
-  test('warns of a lost part, with its path', async () => {
-    expect(await warningsOf(store, { to: [1, new Map()] })).toEqual([expect.stringContaining('at to[1], a Map')]);
-    expect(await warningsOf(store, { amount: Number.NaN })).toEqual([expect.stringContaining('at amount, NaN')]);
+  test('refuses a lost part, with its path', async () => {
+    await expect(stored(store, { to: [1, new Map()] })).rejects.toThrow('at to[1], a Map');
+    await expect(stored(store, { amount: Number.NaN })).rejects.toThrow('at amount, NaN');
+    await expect(stored(store, { cart: { toJSON: () => ({ lines: new Set() }) } })).rejects.toThrow('at cart.lines, a Set');
   });
 
-  test('is silent about dates, toJSON, instances and undefined fields', async () => {
-    expect(await warningsOf(store, { at: new Date(0), url: new URL('http://a'), order: new Order(), none: undefined })).toEqual([]);
+  test('accepts dates, toJSON, instances and undefined fields', async () => {
+    await stored(store, { at: new Date(0), url: new URL('http://a'), order: new Order(), none: undefined });
   });
 });
 
-test('a flag warns of a lost part of a variant', async () => {
+test('a flag refuses a lost part of a variant', async () => {
   const store: Store = async (client, to) =>
     (await flags(client, 'shop')).set('a', { state: 'ENABLED', variants: { on: { to } }, defaultVariant: 'on' });
-  expect(await warningsOf(store, new Set())).toEqual([expect.stringContaining('at variants.on.to, a Set')]);
+  await expect(stored(store, new Set())).rejects.toThrow('at variants.on.to, a Set');
 });

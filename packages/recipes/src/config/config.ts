@@ -189,7 +189,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
     const { layer, ifRevision, by, reason } = setTable.check(options);
     const key = this.#init.layout.keyOf(layer, namesOf(path));
     const plan = replacing(key, value === undefined ? undefined : toJson(value, path), ifRevision);
-    if (value !== undefined) assertKeptAsJson(this.#init.client, value, `the value for ${path}`);
+    if (value !== undefined) assertKeptAsJson(value, `the value for ${path}`);
     return await this.#write({ plan, isExact: true, layer, action: value === undefined ? 'unset' : 'set', by, reason });
   }
 

@@ -1,4 +1,3 @@
-import type { Namespace } from '@conclave/sdk';
 import { checkJson } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 
@@ -7,10 +6,10 @@ export function withoutMark(text: string): string {
   return text.replace(/^\uFEFF/, '');
 }
 
-/** Refuses a value that JSON would lose whole, and warns of a lost part. @throws ConclaveError `invalid-argument` */
-export function assertKeptAsJson(client: Namespace | undefined, value: unknown, subject: string): void {
+/** Refuses a value of which JSON would lose a part. @throws ConclaveError `invalid-argument` */
+export function assertKeptAsJson(value: unknown, subject: string): void {
   try {
-    checkJson(value, subject, client?.runtime.log);
+    checkJson(value);
   } catch (error) {
     throw invalidArgument(`${subject} cannot be stored: ${(error as Error).message}`);
   }

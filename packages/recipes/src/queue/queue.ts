@@ -122,7 +122,7 @@ class OpenQueue<T> implements WorkQueue<T> {
       throw new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied', cause });
     }
     if (text === undefined) throw invalidArgument(`${subject} must be JSON, not ${typeof value}`);
-    assertKeptAsJson(this.#client, value, subject);
+    assertKeptAsJson(value, subject);
     const bytes = Buffer.byteLength(text);
     if (bytes <= valueBytesMax) return text;
     throw invalidArgument(`${subject} has ${bytes} bytes, and the limit is ${valueBytesMax}: store it elsewhere, and add its address`);

@@ -96,7 +96,7 @@ async function openRegistration(client: Namespace | undefined, service: string, 
   } = options;
   const timeoutMs = requestOf(options).deadlineMs;
   if (client !== undefined || !fixed) assertClient(client);
-  assertKeptAsJson(client, options.metadata, 'the metadata of an instance');
+  assertKeptAsJson(options.metadata, 'the metadata of an instance');
   assertText(id, 'the id of an instance');
   if (options.session !== undefined && ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with session');
   const health = options.health === undefined ? undefined : toHealthSettings(options.health);

@@ -156,7 +156,7 @@ export class Registration implements AsyncDisposable {
     changesTable.check(changes);
     const request = requestOf(updateTable.check(options));
     const values = givenInstance({ ...this.#values, ...changes });
-    assertKeptAsJson(this.#init.client, changes?.metadata, 'the metadata of an instance');
+    assertKeptAsJson(changes?.metadata, 'the metadata of an instance');
     // Rejects properties that the layout cannot store.
     this.#write(values);
     assertCheckable(this.#init.health, values.address);

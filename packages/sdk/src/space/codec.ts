@@ -1,4 +1,4 @@
-import { describeError, isPromise, sharedByCopies } from '@conclave/wire';
+import { describeError, isPromise } from '@conclave/wire';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { isBytes, type Value } from '../kv/text.ts';
 import { checkJson } from './json-loss.ts';
@@ -18,14 +18,13 @@ export interface Codec<In, Out = In> {
   decode(bytes: Uint8Array): Out | Promise<Out>;
 }
 
-/** Codecs that {@link json} has made. A space warns of the parts of a value that they lose, because a codec has no log. */
-export const jsonCodecs: WeakSet<object> = sharedByCopies('json-codecs', new WeakSet());
-
 /** Value that JSON can represent. */
 export type JsonValue = string | number | boolean | null | readonly JsonValue[] | { readonly [name: string]: JsonValue };
 
 /**
- * Stores values as JSON. A schema validates each value when it is read. Before a write, it validates the value in the form in
+ * Stores values as JSON, and refuses one with a part that JSON would lose, such as a Set or NaN.
+ *
+ * A schema validates each value when it is read. Before a write, it validates the value in the form in
  * which it will be read, so that values without a JSON form, such as a Date, are rejected early. Defaults and transformations of
  * the schema are applied on reading and are not stored.
  *
@@ -38,11 +37,11 @@ export type JsonValue = string | number | boolean | null | readonly JsonValue[] 
 export function json(): Codec<JsonValue>;
 export function json<Schema extends StandardSchemaV1>(schema: Schema): Codec<SchemaInput<Schema>, SchemaOutput<Schema>>;
 export function json(schema?: StandardSchemaV1): Codec<unknown> {
-  const codec: Codec<unknown> = {
+  return {
     encode(value) {
       const text: string | undefined = JSON.stringify(value);
       if (text === undefined) throw new InvalidValue([{ message: `${typeof value} cannot be stored as JSON` }]);
-      checkJson(value, 'the value', undefined);
+      checkJson(value);
       if (schema === undefined) return text;
       const validated = validate(schema, JSON.parse(text));
       return isPromise(validated) ? validated.then(() => text) : text;
@@ -52,8 +51,6 @@ export function json(schema?: StandardSchemaV1): Codec<unknown> {
       return schema === undefined ? value : validate(schema, value);
     },
   };
-  jsonCodecs.add(codec);
-  return codec;
 }
 
 /**

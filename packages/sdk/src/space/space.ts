@@ -13,11 +13,10 @@ import type { View } from '../view/view.ts';
 import { assertIndexes, type IndexFunction, type ViewOptions } from '../view/view-options.ts';
 import { WatchEvent } from '../watch/watch-event.ts';
 import type { WatchEmission, WatchOptions } from '../watch/watch-options.ts';
-import { type Codec, issuesOf, jsonCodecs } from './codec.ts';
+import { type Codec, issuesOf } from './codec.ts';
 import { type Entry, entryReader, isInvalid } from './entry.ts';
 import { type EntryIndexFunction, EntryView, type EntryViewOptions } from './entry-view.ts';
 import { EntryWatch } from './entry-watch.ts';
-import { checkJson } from './json-loss.ts';
 
 export interface EntryList<T> extends Omit<ListResult, 'kvs'> {
   readonly entries: readonly Entry<T>[];
@@ -170,7 +169,6 @@ export class Space<In, Out = In> {
     try {
       const encoded = await this.#codec.encode(value);
       if (typeof encoded !== 'string' && !isBytes(encoded)) throw new TypeError(notBytes(encoded, 'the result of the codec').message);
-      if (jsonCodecs.has(this.#codec)) checkJson(value, 'a value for a space', this.#keys.runtime.log);
       return encoded;
     } catch (error) {
       throw invalidValue(isBytes(key) ? toText(key) : key, error);

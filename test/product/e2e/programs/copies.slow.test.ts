@@ -133,10 +133,9 @@ describe.each([
     expect((await open({ middleware: [other.spans()] })).context?.startSpan).toBeDefined();
   });
 
-  test('a space warns of a value that JSON loses', async () => {
-    const log = { debug() {}, info() {}, warn: vi.fn(), error() {} };
-    await (await open({ log })).space('carts/', other.json()).put('ada', { items: new Set([1]) } as never);
-    expect(log.warn).toHaveBeenCalledWith({ code: 'CONCLAVE_VALUE_LOST' }, expect.any(String));
+  test('a space refuses a value that JSON loses', async () => {
+    const carts = (await open({})).space('carts/', other.json());
+    await expect(carts.put('ada', { items: new Set([1]) } as never)).rejects.toMatchObject({ code: 'invalid-value' });
   });
 
   test('servers share one listener for signals, and the last of them closes their client', async () => {

@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import { ConclaveError, isConclaveError, type JsonValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type JsonValue, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
@@ -173,10 +173,7 @@ export class FlagEditor {
 
   evaluatorSetter(name: string, rule: JsonValue | undefined): (options: Options) => Promise<bigint> {
     const writes = new Map([
-      [
-        this.#init.layout.keyOf('evaluator', name),
-        rule === undefined ? undefined : toJson(this.#init.client, `the evaluator ${name}`, rule),
-      ],
+      [this.#init.layout.keyOf('evaluator', name), rule === undefined ? undefined : toJson(`the evaluator ${name}`, rule)],
     ]);
     return (options) =>
       this.#change({ action: rule === undefined ? 'remove' : 'set', only: ['evaluator', name], plan: () => writes }, options);
@@ -321,7 +318,7 @@ export class FlagEditor {
     if (typeof flag !== 'object' || flag === null)
       throw invalidArgument(`the flag ${name} must be an object with state and variants, or a boolean, a number or a text`);
     definitionTable.check(flag);
-    const text = toJson(this.#init.client, `the flag ${name}`, flag);
+    const text = toJson(`the flag ${name}`, flag);
     return (oldText) => {
       if (!isRollout(flag)) return toStored(JSON.parse(text));
       const old: FlagDefinition = Object(tryParse(oldText));
@@ -469,7 +466,7 @@ export class FlagEditor {
       for (const [name, given] of content[kind]) {
         const key = layout.keyOf(kind, name);
         const old = parsed(now, key) ?? null;
-        const json = JSON.parse(toJson(this.#init.client, `the ${kind} ${name}`, given));
+        const json = JSON.parse(toJson(`the ${kind} ${name}`, given));
         const { flag: value, isKilled } =
           kind === 'flag' ? fromKilled(fromStored(JSON.parse(toStored(json)))) : { flag: json, isKilled: false };
         if (!now.keys.has(key) || !isDeepStrictEqual(old, value))
@@ -522,7 +519,7 @@ function tryParse(text: string | undefined): JsonValue | undefined {
   }
 }
 
-function toJson(client: Namespace, what: string, value: unknown): string {
+function toJson(what: string, value: unknown): string {
   let text: string | undefined;
   try {
     text = JSON.stringify(value);
@@ -530,7 +527,7 @@ function toJson(client: Namespace, what: string, value: unknown): string {
   } catch (error) {
     throw invalidArgument(`${what} cannot be converted to JSON: ${(error as Error).message}`);
   }
-  assertKeptAsJson(client, value, what);
+  assertKeptAsJson(value, what);
   return text;
 }
 

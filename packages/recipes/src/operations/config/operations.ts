@@ -234,7 +234,7 @@ export class ConfigOperations {
     const { isText = false, ifRevision } = checked;
     const place = toPlace(target);
     const plan = planOf(place, { path, value, isText, ifRevision });
-    assertKeptAsJson(client, value, `the value for ${path}`);
+    assertKeptAsJson(value, `the value for ${path}`);
     const build = async (kvs: readonly KeyValue[], problems: Problem[]) => {
       const stored = byKey(kvs.filter(({ key }) => locate(key) !== undefined));
       const writes = plan({ revision: 0n, stored }, kvs);
@@ -401,7 +401,7 @@ export class ConfigOperations {
     const { isText = false, ifRevision, force } = options;
     const place = toPlace(target);
     const plan = planOf(place, { path, value, isText, ifRevision, force });
-    assertKeptAsJson(client, value, `the value for ${path}`);
+    assertKeptAsJson(value, `the value for ${path}`);
     const secret = options.secret === true ? [namesOf(path)] : [];
     const edit = {
       place,

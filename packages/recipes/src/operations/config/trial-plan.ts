@@ -80,7 +80,7 @@ export async function prepareTrial(
   assertServiceLayer(place);
   const stages = toStages(options.stages);
   const isImport = 'writes' in change;
-  const entries = isImport ? importedEntries(change.writes) : entriesOf(client, change.settings);
+  const entries = isImport ? importedEntries(change.writes) : entriesOf(change.settings);
   const plans = isImport ? [change.writesFor] : entries.map(([path, value]) => planOf(place, { path, value, isText, ifRevision, force }));
   const texts = entries.map(([path, value]) => (value === undefined ? undefined : isText ? (value as string) : toJson(value, path)));
   if (Buffer.byteLength(texts.join('')) > textBytesMax)
@@ -153,14 +153,14 @@ function importedEntries(writes: Writes): readonly (readonly [path: string, text
 }
 
 /** Returns the settings with their paths as the keys spell them. */
-function entriesOf(client: Namespace, settings: Readonly<Record<string, unknown>>): readonly (readonly [path: string, value: unknown])[] {
+function entriesOf(settings: Readonly<Record<string, unknown>>): readonly (readonly [path: string, value: unknown])[] {
   const entries = isPlain(settings) ? Object.entries(settings) : [];
   if (entries.length === 0 || entries.length > settingsMax)
     throw invalidArgument(`a trial needs an object with 1 to ${settingsMax} settings by their paths, such as { 'http.timeoutMs': 500 }`);
   for (const [at, [path, value]] of entries.entries()) {
     const [other] = entries.slice(0, at).find(([one]) => areRelated(namesOf(one), namesOf(path))) ?? [];
     if (other !== undefined) throw invalidArgument(`the paths ${other} and ${path} overlap: give their values in one setting`);
-    assertKeptAsJson(client, value, `the value for ${path}`);
+    assertKeptAsJson(value, `the value for ${path}`);
   }
   return entries.map(([path, value]) => [textOf(namesOf(path)), value]);
 }
