@@ -101,10 +101,9 @@ test('lets the pin of a URL win over the authority of etcdctl, and --cacert over
   expect(connectionOf({ cacert: 'own.pem' }, env).options.tls).toEqual({ ca: 'own.pem' });
 });
 
-test.each(['etcd://a:1/shop\n', 'etcd://a:1/shop/ ', 'etcd://a:1/\r\n'])('warns that a service has other keys with %j', (url) => {
-  expect(connectionOf({}, { CONCLAVE_URL: url }).warning).toContain('has other keys');
-});
-
-test.each(['etcd://a:1/shop', 'etcd://a:1/shop%0A', 'etcd://a:1\n', 'etcd://a:1/shop?tls=false\n'])('does not warn about %j', (url) => {
-  expect(connectionOf({ url }, {}).warning).toBeUndefined();
+test.each([
+  ['etcd://a:1/shop%0A', true],
+  ['etcd://user:%40@a:1/"shop"?ca=%2F', undefined],
+])('tells whether the namespace of %j is percent-encoded', (url, isEncoded) => {
+  expect(connectionOf({ url }, {}).isNamespaceEncoded).toBe(isEncoded);
 });

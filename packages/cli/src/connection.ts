@@ -16,13 +16,9 @@ export interface Connection {
   readonly password: string | undefined;
   /** Gives the CAs and the login, where `options` and `user` leave them open. */
   readonly secretFile: string | undefined;
-  /** Set if a service would read the same URL differently. */
-  readonly warning?: string;
+  /** Set if the namespace comes from a URL and has a percent-encoded character. */
+  readonly isNamespaceEncoded?: true;
 }
-
-const strayWarning =
-  'the URL ends with a line end or a space. This command ignores it, but a service takes it as a part of the namespace, and so has other keys. ' +
-  'Remove it, or percent-encode it to reach those keys';
 
 /** Returns whether an option or a variable names the store. */
 export function namesStore(input: CommonInput, env: NodeJS.ProcessEnv): boolean {
@@ -81,7 +77,7 @@ export function connectionOf(input: CommonInput, env: NodeJS.ProcessEnv): Connec
     user,
     password: input.passwordFile === undefined ? (inline ?? (env['CONCLAVE_PASSWORD'] || variable('PASSWORD'))) : undefined,
     secretFile,
-    ...(input.namespace === undefined && /^etcd:\/\/[^/?]*\/[^?]*\s$/i.test(named ?? '') && { warning: strayWarning }),
+    ...(input.namespace === undefined && /^etcd:\/\/[^/?]*\/[^?]*%/i.test(given) && { isNamespaceEncoded: true }),
   };
 }
 

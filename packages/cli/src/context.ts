@@ -255,7 +255,6 @@ export class Context {
     const { address, where, options, user, password } = connection;
     this.address = address;
     this.namespace = options.namespace;
-    if (connection.warning !== undefined) this.terminal.warn(connection.warning);
     if (env['ETCDCTL_INSECURE_SKIP_TLS_VERIFY'] === 'true')
       this.terminal.warn(
         'ETCDCTL_INSECURE_SKIP_TLS_VERIFY is ignored, because certificates are always checked. Pass a self-signed one as --cacert',
@@ -264,9 +263,8 @@ export class Context {
     const login = user === undefined ? {} : { credentials: { username: user, password: password ?? (await this.#passwordOf(user)) } };
     const { secrets, options: ofSecrets } = await openSecrets(connection);
     this.secrets = secrets;
-    // A line break that is percent-encoded in the URL is deliberate. Passing the namespace as bytes avoids the SDK's warning.
-    const { namespace = '' } = options;
-    const meant = this.options.namespace === undefined && /[\r\n]/.test(namespace) && { namespace: Buffer.from(namespace) };
+    // A character that is percent-encoded in the URL is deliberate, and the SDK accepts any in bytes.
+    const meant = connection.isNamespaceEncoded && { namespace: Buffer.from(options.namespace ?? '') };
     const all = { identity: { application: 'conclave' }, signal: this.signal, ...options, ...meant, ...ofSecrets, ...login, ...more };
     const { connect } = await import('@conclave/sdk');
     return await (where === undefined ? connect(all) : connect(where, all)).catch((error: unknown) => {

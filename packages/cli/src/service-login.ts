@@ -106,5 +106,5 @@ export class ServiceLogin {
 /** Returns the path of a URL for a namespace. Leaves out the last slash, which `connect` adds again. */
 function pathOf(namespace: string): string {
   const parts = namespace.replace(/(?<=[^/])\/$/, '').split('/');
-  return `/${parts.map(encodeURIComponent).join('/')}`;
+  return `/${parts.map(encodeURIComponent).join('/').replaceAll("'", '%27')}`;
 }

@@ -62,7 +62,7 @@ export interface ConnectOptions {
    * Default: see {@link Identity}.
    */
   readonly identity?: Identity | false | undefined;
-  /** Prefix for every key. Default: none. See `Namespace`. */
+  /** Prefix for every key. Text with a line end, quotes or a space at its ends is refused, but bytes are not. Default: none. See `Namespace`. */
   readonly namespace?: Key | undefined;
   /**
    * Timeout for `connect`, and for calls that do not set their own, in milliseconds. Default: 5000. Without this option, `connect`

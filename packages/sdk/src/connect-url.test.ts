@@ -92,26 +92,41 @@ test('sends the password only to the server', async () => {
   for (const value of [error, client, client.state, client.namespace('x'), ...lines]) expect(printed(value)).not.toMatch(/hush/);
 });
 
-test.for<[string | ConnectOptions, string, boolean]>([
-  ['etcd://a/shop\n', 'shop\n/', true],
-  ['etcd://a/shop/\r\n', 'shop/\r\n/', true],
-  ['etcd://a/shop ?tls=false', 'shop /', true],
-  ['etcd://a/\n', '\n/', true],
-  ['etcd://a/shop\u200B', 'shop\u200B/', true],
-  [{ endpoints: 'a:1', namespace: 'shop/\n' }, 'shop/\n', true],
-  ['etcd://a/shop%0A', 'shop\n/', false],
-  ['etcd://a/my shop', 'my shop/', false],
-  ['etcd://a/shop?tls=false\r\n', 'shop/', false],
-  ['\uFEFFetcd://a/shop\r\n', 'shop/', false],
-  [' etcd://a:1, b:1\n', '', false],
-])('the address %j has the namespace %j, with a warning: %s', async ([where, namespace, isWarned]) => {
+function connectLazily(where: string | ConnectOptions): ReturnType<typeof connect> {
   const runtime = new VirtualRuntime();
-  const warnings: object[] = [];
-  const log: Logger = { debug() {}, info() {}, warn: (fields) => void warnings.push(fields), error() {} };
-  const options = { runtime, transport: new ScriptedTransport(runtime).transport, log, lazy: true };
-  await using client = await (typeof where === 'string' ? connect(where, options) : connect({ ...where, ...options }));
+  const options = { runtime, transport: new ScriptedTransport(runtime).transport, lazy: true };
+  return typeof where === 'string' ? connect(where, options) : connect({ endpoints: 'a:1', ...where, ...options });
+}
+
+test.for<string | ConnectOptions>([
+  'etcd://a/shop\n',
+  'etcd://a/shop/\r\n',
+  'etcd://a/shop ?tls=false',
+  'etcd://a/\n',
+  'etcd://a/shop\u200B',
+  'etcd://a/"prod"/shop',
+  { namespace: 'shop/\n' },
+  { namespace: '"shop/"' },
+  { namespace: "app/'prod'/shop/" },
+  { namespace: 'shop/ ' },
+  { namespace: '\uFEFFshop/' },
+])('refuses the stray character in the namespace of %j', async (where) => {
+  await expect(connectLazily(where)).rejects.toMatchObject({ code: 'invalid-argument', message: expect.stringContaining('has a stray') });
+});
+
+test.for<[string | ConnectOptions, string]>([
+  ['etcd://a/shop%0A', 'shop\n/'],
+  ['etcd://a/%22shop%22', '"shop"/'],
+  ['etcd://a/my shop', 'my shop/'],
+  ['etcd://a/shop?tls=false\r\n', 'shop/'],
+  ['\uFEFFetcd://a/shop\r\n', 'shop/'],
+  [' etcd://a:1, b:1\n', ''],
+  [{ namespace: "ada's shop/" }, "ada's shop/"],
+  [{ namespace: 'shop\0' }, 'shop\0'],
+  [{ namespace: Buffer.from('shop/\n') }, 'shop/\n'],
+])('the address %j has the namespace %j', async ([where, namespace]) => {
+  await using client = await connectLazily(where);
   expect(Buffer.from(client.context.prefix ?? []).toString()).toBe(namespace);
-  expect(warnings).toEqual(isWarned ? [{ code: 'CONCLAVE_ODD_NAMESPACE' }] : []);
 });
 
 test.for(['"etcd://user:hush@a/shop"', "'a:1'\n"])('names the quotes around the address %j', async (where) => {

@@ -9,24 +9,23 @@ type Parameters = Readonly<Partial<Record<(typeof parameterNames)[number], strin
 const defaultPort = 2379;
 const form = 'etcd://user:password@host:2379,host:2379/namespace?tls=true';
 
-/** Characters that files and shells add to a value unnoticed. `\s` includes the byte-order mark. */
-const strayInPath = /[\p{Cc}\p{Cf}]|^\/\s|[\s"']\/?$/u;
-const strayInOption = /[\r\n\uFEFF]/;
+/** Characters that files and shells add to a value unnoticed. Spaces and apostrophes count only at the ends of a part. */
+const stray = /["“”\t-\r\x85\u2028\u2029\p{Cf}]|(?:^|\/)[\s'`‘’]|[\s'`‘’](?:\/|$)/u;
 
 /** Removes white space around an address. It stays at the end of a URL's namespace, which may hold data under that name. */
 export function trimAddress(text: string): string {
   return /^etcd:\/\/[^/?]*\/[^?]*$/i.test(text) ? text : text.trim();
 }
 
-/** Returns a warning if the namespace has a character that was most likely not meant. */
-export function objectionToNamespace(where: string | ConnectOptions | undefined, { namespace }: ConnectOptions): string | undefined {
-  if (typeof namespace !== 'string') return undefined;
+/** Refuses a namespace with a character that was most likely not meant. */
+export function assertNamespace(where: string | ConnectOptions | undefined, { namespace }: ConnectOptions): void {
+  if (typeof namespace !== 'string') return;
   const path = typeof where === 'string' ? /^etcd:\/\/[^/?]*(\/[^?]+)/i.exec(trimAddress(where))?.[1] : undefined;
-  if (!(path === undefined ? strayInOption.test(namespace) : strayInPath.test(path))) return undefined;
+  if (!stray.test(path ?? namespace) && !/\p{Cc}/u.test(path ?? '')) return;
   const shown = JSON.stringify(namespace).replace(/(?! )[\s\p{Cf}]/gu, (one) => `\\u{${one.codePointAt(0)?.toString(16)}}`);
-  return (
-    `the namespace ${shown} has a stray line end, space or similar character, so this client shares no keys and no locks with clients ` +
-    `that lack it. Remove it, after moving any keys stored there. To keep it, ${path === undefined ? 'pass the namespace as bytes, or percent-encoded in a URL' : 'percent-encode it in the URL'}`
+  throw invalidArgument(
+    `the namespace ${shown} has a stray line end, quote, space or similar character, so this client would share no keys and no locks with clients ` +
+      `that lack it. Remove it, after moving any keys stored there. To keep it, ${path === undefined ? 'pass the namespace as bytes, or percent-encoded in a URL' : 'percent-encode it in the URL'}`,
   );
 }
 

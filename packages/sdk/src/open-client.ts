@@ -7,7 +7,7 @@ import { Client, coreOf } from './client.ts';
 import { assertIdentity } from './client-context.ts';
 import { ConnectObserver } from './connect-observer.ts';
 import type { ConnectOptions } from './connect-options.ts';
-import { isConnectUrl, objectionToNamespace, optionsOfUrl, trimAddress } from './connect-url.ts';
+import { assertNamespace, isConnectUrl, optionsOfUrl, trimAddress } from './connect-url.ts';
 import { describeEndpoints } from './connection/balancer.ts';
 import { Engine } from './connection/engine.ts';
 import { clampKeepalive } from './connection/liveness.ts';
@@ -54,9 +54,8 @@ export async function openClient(where: string | ConnectOptions | undefined, mor
   if (options.runtime && typeof options.runtime.timer !== 'function')
     throw invalidArgument('runtime must be a Runtime, such as that of a test cluster');
   assertIdentity(options.identity);
+  assertNamespace(where, options);
   const runtime = loggingRuntime(options.runtime ?? withCountedTimers(systemRuntime()), options.log);
-  const objection = objectionToNamespace(where, options);
-  if (objection !== undefined) runtime.log.warn({ code: 'CONCLAVE_ODD_NAMESPACE' }, objection);
   const deadlineMs = options.deadlineMs ?? deadlineMsDefault;
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0))
     throw invalidArgument(
