@@ -33,6 +33,7 @@ import { runStm, type StmOptions } from './kv/stm.ts';
 import type { StmTransaction } from './kv/stm-transaction.ts';
 import type { Integer, Key, Value } from './kv/text.ts';
 import { Txn, type TxnSource } from './kv/txn.ts';
+import { ExpiryLeases } from './lease/expiry-leases.ts';
 import { LeaseClient, LeaseRegistry } from './lease/lease-client.ts';
 import { MarkerLeases } from './lease/marker-leases.ts';
 import { ShutdownHooks } from './lease/shutdown-hooks.ts';
@@ -72,6 +73,7 @@ export interface Core extends TxnSource {
   readonly contextOptions: ContextOptions;
   readonly leases: LeaseRegistry;
   readonly markers: MarkerLeases;
+  readonly expiryLeases: ExpiryLeases;
   readonly watches: WatchHub;
   readonly views: ViewHub;
   /** Work that `drain` waits for. */
@@ -87,6 +89,7 @@ export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: 
     contextOptions,
     leases,
     markers,
+    expiryLeases: new ExpiryLeases(leases),
     commitOnce: (marker, ttlSeconds, options) => new OnceCommit({ engine, markers }, marker, ttlSeconds, options).run(),
     watches: new WatchHub(engine),
     views: new ViewHub(engine, feed),
@@ -119,7 +122,8 @@ class NamespaceView implements Namespace {
   }
 
   put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
-    return hasTtl(options) && !hasLease(options) ? putExpiring(this, { key, value }, options) : this.#kv.put(key, value, options);
+    if (!hasTtl(options) || hasLease(options)) return this.#kv.put(key, value, options);
+    return putExpiring(this, { key, value, namespace: this.#prefix.bytes, leases: this.#core.expiryLeases }, options);
   }
 
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined> {

@@ -68,7 +68,7 @@ export async function writePairs(
       const guards = writes.map((one) =>
         one.old === undefined ? key(one.key).version.equals(0) : key(one.key).modRevision.lessThan(plan.revision + 1n),
       );
-      const puts = writes.map((one) => put(one.key, one.value, { lease: one.old?.lease || undefined }));
+      const puts = writes.map((one) => put(one.key, one.value, { ignoreLease: Boolean(one.old?.lease) }));
       // Ctrl-C does not cancel the transaction, so that its outcome is known.
       if (
         puts.length > 0 &&

@@ -169,7 +169,7 @@ export const put: Command<Input & { value?: string; file?: string; ttl?: number;
       const result = await client
         .txn()
         .if(...(ifRevision === undefined ? [] : [sdk.key(key).modRevision.equals(BigInt(ifRevision))]))
-        .then(sdk.put(key, value, { lease: lease?.id ?? (old?.lease || undefined) }))
+        .then(sdk.put(key, value, lease === undefined ? { ignoreLease: Boolean(old?.lease) } : { lease: lease.id }))
         .commit(cli.request);
       if (!result.succeeded) throw new Failure('conflict', `"${textOf(key)}" ${whyRefused(old, ifRevision)}, so nothing was written`);
       revision = result.revision;

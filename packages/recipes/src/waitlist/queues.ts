@@ -295,7 +295,7 @@ class Queues {
       });
   }
 
-  /** Returns whether reading all keys costs less than a call for each lease. Every key that expires has a lease of its own. */
+  /** Returns whether reading all keys costs less than a call for each lease. Every key that expires may have a lease of its own. */
   async #isScanCheaper(leaseCount: number): Promise<boolean> {
     if (leaseCount <= askedLeasesMax) return false;
     const { count } = await this.#client.list(allKeys(), { ...this.#options, countOnly: true });

@@ -1,8 +1,9 @@
-// Writes of keys that expire. Each gets a lease of its own, which nothing renews.
+// Writes of keys that expire. Nothing renews their leases.
 import { KnownOptions } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
+import type { ExpiryLeases } from '../lease/expiry-leases.ts';
 import type { Lease } from '../lease/lease.ts';
 import type { Namespace } from '../namespace.ts';
 import { PolicyView } from '../policy/policy-view.ts';
@@ -69,6 +70,7 @@ export async function putIfAbsent(
     throw invalidArgument('ttlSeconds gives the key a new lease, so it cannot be combined with lease: remove one of them');
   // Most attempts during a cooldown are refused. This read spares each of them a grant and a revocation.
   if ((await client.list(keyBytes, { countOnly: true, ...rest() })).count > 0) return false;
+  // The lease is never shared, because the call knows its own write by it.
   return await underNewLease(client, given.ttlSeconds, rest, async (lease) => {
     try {
       const result = await putUnder(lease).else(get(keyBytes)).commit(rest());
@@ -99,10 +101,17 @@ async function appearsUnder(
   return false;
 }
 
+interface ExpiringPut {
+  readonly key: Key;
+  readonly value: Value;
+  readonly namespace: Uint8Array;
+  readonly leases: ExpiryLeases;
+}
+
 /** Implements `put` with the option `ttlSeconds`. */
 export async function putExpiring(
   client: Namespace,
-  { key, value }: { readonly key: Key; readonly value: Value },
+  { key, value, namespace, leases }: ExpiringPut,
   options: PutOptions & WriteOptions & { readonly ttlSeconds: number },
 ): Promise<PutResult> {
   assertTtl(options.ttlSeconds);
@@ -110,7 +119,25 @@ export async function putExpiring(
   const ownKey = copyOfBytes(key);
   const ownValue = copyOfBytes(value);
   const rest = restOf(client, options);
-  return await underNewLease(client, ttlSeconds, rest, (lease) => client.put(ownKey, ownValue, { ...others, ...rest(), lease }));
+  const write = (lease: PutOptions['lease']): Promise<PutResult> => client.put(ownKey, ownValue, { ...others, ...rest(), lease });
+  const wanted = { namespace, key: toBytes(ownKey), ttlSeconds };
+  const shared = await leases.take(wanted, rest()).catch(failBeforeWrite);
+  if (shared === undefined) return await underNewLease(client, ttlSeconds, rest, write);
+  try {
+    return await write({ id: shared, assertHeld() {} });
+  } catch (error) {
+    // The lease may have been revoked, or have a key that this user may no longer write.
+    const mayBeLease = isConclaveError(error, 'lease-not-found') || isConclaveError(error, 'permission-denied');
+    if (!mayBeLease || error.outcome !== 'not-applied') throw error;
+    const result = await underNewLease(client, ttlSeconds, rest, write);
+    leases.forget(wanted);
+    return result;
+  }
+}
+
+/** Rethrows the error of a grant. The write was never sent, so the outcome is `not-applied`. */
+function failBeforeWrite(error: unknown): never {
+  throw isConclaveError(error) && error.outcome !== 'not-applied' ? withOutcome(error, 'not-applied') : error;
 }
 
 /** Returns a function that gives the options for the next request, so that all requests share one deadline. */
@@ -128,10 +155,7 @@ async function underNewLease<Result>(
   rest: () => RequestOptions,
   write: (lease: HeldLease) => Promise<Result>,
 ): Promise<Result> {
-  const lease = await client.lease.grant({ ttlSeconds, keepAlive: false, ...rest() }).catch((error: unknown) => {
-    // Only the grant has failed. The write was never sent, so the outcome is `not-applied`.
-    throw isConclaveError(error) && error.outcome !== 'not-applied' ? withOutcome(error, 'not-applied') : error;
-  });
+  const lease = await client.lease.grant({ ttlSeconds, keepAlive: false, ...rest() }).catch(failBeforeWrite);
   try {
     // Only the server decides whether the lease still exists. The client's cautious clock also counts the wait for the grant.
     const result = await write({ id: lease.id, assertHeld() {} });

@@ -40,8 +40,9 @@ export interface PutOptions {
 export interface ExpiryOptions {
   /**
    * Deletes the key after this time, in whole seconds, even if this process has ended by then. Servers raise values below their
-   * minimum (etcd: 2). The write grants a lease for that, and the time counts from the grant. Do not combine it with `lease` or
-   * `ignoreLease`. Default: the key does not expire.
+   * minimum (etcd: 2). The write grants a lease for that, and the time counts from the grant. From 3,600 on, `put` shares the
+   * lease with other keys, and the key may last up to a minute longer. Do not combine it with `lease` or `ignoreLease`.
+   * Default: the key does not expire.
    */
   readonly ttlSeconds?: number | undefined;
 }

@@ -12,7 +12,7 @@ export interface MarkerLease extends Granted {
 }
 
 /** For each write of a user other than root, etcd checks the permission for every key of the lease. */
-const takersMax = 128;
+export const keysPerLeaseMax = 128;
 
 /**
  * Leases for keys that must exist for a given time and may expire soon afterwards. They are granted for twice that time, used for
@@ -48,7 +48,7 @@ export class MarkerLeases {
     for (;;) {
       const granted = this.#leases.get(ttlSeconds) ?? this.#grant(ttlSeconds);
       const lease = await granted;
-      if (this.#isFresh(lease, ttlSeconds) && lease.takers++ < takersMax) return lease;
+      if (this.#isFresh(lease, ttlSeconds) && lease.takers++ < keysPerLeaseMax) return lease;
       if (this.#leases.get(ttlSeconds) === granted) this.#leases.delete(ttlSeconds);
     }
   }

@@ -36,6 +36,17 @@ onEveryTarget('the generated role of a service', (target) => {
     expect((await root.lease.list()).filter((id) => !leases.has(id))).toEqual([]);
   });
 
+  test('allows writes of keys whose shared lease has a key of somebody else', async () => {
+    const hour = { ttlSeconds: 3_600 };
+    await cart.put('cart/login', '', hour);
+    const lease = (await root.get('cart/login'))?.lease;
+    await root.put('other/login', '', { lease });
+    await operations(cart).keys.put('cart/login', 'edited');
+    expect((await root.get('cart/login'))?.lease).toBe(lease);
+    await cart.put('cart/login', 'again', hour);
+    expect((await root.get('cart/login'))?.lease).not.toBe(lease);
+  });
+
   test('lets a view follow the revision of the quorum', async () => {
     await using view = await cart.view(prefix('cart/'), { staleAfterMs: 1_000 });
     await view.reach({ atLeast: (await root.put('elsewhere', '1')).revision });

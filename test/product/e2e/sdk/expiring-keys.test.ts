@@ -213,6 +213,64 @@ describe('in virtual time', () => {
     expect(methods).toContain('LeaseTimeToLive');
   });
 
+  describe('with an hour or more', () => {
+    const hour = { ttlSeconds: 3_600 };
+    const leaseOf = async (key: string): Promise<bigint> => (await store.run(other.get(key)))?.lease ?? 0n;
+
+    test('a sliding expiry costs one lease a minute, and no key ends early', async () => {
+      for (let second = 0; second < 119; second++) {
+        await store.run(client.namespace('logins/').put(`${second % 10}`, '', hour));
+        await store.advance(980);
+      }
+      expect(await store.run(other.lease.list())).toHaveLength(2);
+      await store.advance(3_598_000);
+      expect(await exists('logins/8')).toBe(true);
+      await store.advance(63_000);
+      expect(await exists('logins/8')).toBe(false);
+    });
+
+    test('at most 128 keys share a lease', async () => {
+      await store.run(Promise.all(Array.from({ length: 257 }, (_, at) => client.put(`${at}`, '', hour))));
+      expect(await store.run(other.lease.list())).toHaveLength(3);
+    });
+
+    test('other namespaces, other times, shorter times and putIfAbsent do not share', async () => {
+      await store.run(client.put('a', '', hour));
+      await store.run(client.namespace('shop/').put('a', '', hour));
+      await store.run(client.put('b', '', { ttlSeconds: 3_601 }));
+      for (const key of ['c', 'd']) await store.run(client.put(key, '', { ttlSeconds: 3_599 }));
+      for (const key of ['e', 'f']) await store.run(putIfAbsent(client, key, '', hour));
+      expect(await store.run(other.lease.list())).toHaveLength(7);
+    });
+
+    test('a failed write leaves the lease to the other keys', async () => {
+      await store.run(client.put('a', '', hour));
+      await expect(store.run(client.put('b', '', { ...hour, ignoreValue: true }))).rejects.toMatchObject({ code: 'key-not-found' });
+      await store.advance(10_000);
+      expect(await exists('a')).toBe(true);
+    });
+
+    test('writes go on after the lease was revoked, and share again', async () => {
+      await store.run(client.put('a', '', hour));
+      await store.run(other.lease.revoke(await leaseOf('a')));
+      for (const key of ['b', 'c', 'd']) await store.run(client.put(key, '', hour));
+      expect(await leaseOf('c')).toBe(await leaseOf('d'));
+    });
+
+    test.each([{ deadlineMs: 100 }, { signal: 100 }])(
+      'a call that gives up (%j) does not fail one that waits for its grant',
+      async (end) => {
+        const caller = new AbortController();
+        if ('signal' in end) store.runtime.timer(end.signal, () => caller.abort());
+        store.isolate(client);
+        store.runtime.timer(500, () => store.heal());
+        const hasty = client.put('a', '', { ...hour, ...end, signal: caller.signal }).catch((error: unknown) => error);
+        await store.run(client.put('b', '', { ...hour, deadlineMs: 30_000 }));
+        expect(await hasty).toMatchObject({ outcome: 'not-applied' });
+      },
+    );
+  });
+
   describe('the patterns of the guide', () => {
     /** Returns a function of the guide that uses this client. */
     function documented<T>(name: string, client: Client): T {

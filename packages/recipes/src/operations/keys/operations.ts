@@ -240,7 +240,7 @@ export class KeyOperations {
   async put(key: Key, value: Value, options: KeyEditOptions = {}): Promise<Changed> {
     const checked = editOptionsOf(options);
     const lease = (await this.#client.get(key, requestOf(checked)))?.lease ?? 0n;
-    return await this.#write(key, put(key, value, lease === 0n ? undefined : { lease }), checked);
+    return await this.#write(key, put(key, value, { ignoreLease: lease !== 0n }), checked);
   }
 
   /** Deletes one key. @throws ConclaveError `conflict`, `permission-denied`, … */
