@@ -1,4 +1,4 @@
-import type { Runtime } from '@conclave/wire';
+import { type Runtime, type Timer, timerMaxMs } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, cancelled, isConclaveError, type Outcome } from '../errors/conclave-error.ts';
 import { withCaller } from '../errors/with-caller.ts';
@@ -24,6 +24,8 @@ export interface PolicyCallInit<T> {
   /** False for a read, which may be repeated at will, and whose result a fallback may replace. */
   readonly mayWrite: boolean;
   readonly signal: AbortSignal | undefined;
+  /** Limits the wait for the first attempt. */
+  readonly deadlineMs: number | undefined;
   /** Makes one attempt. It must settle soon after the signal is aborted. */
   send(signal: AbortSignal): Promise<T>;
 }
@@ -51,6 +53,8 @@ export class PolicyCall<T> {
   #state: State<T> = { name: 'unsent' };
   /** Resolves when all attempts so far have ended. */
   #attempts: Promise<unknown> | undefined;
+  /** Runs while the call waits for its first attempt. */
+  #waiting: Timer | undefined;
 
   constructor(init: PolicyCallInit<T>) {
     this.#init = init;
@@ -62,7 +66,9 @@ export class PolicyCall<T> {
     if (engine?.isClosed === true) throw engine.closedError();
     const stopListening = signal === undefined ? undefined : onAbort(signal, () => this.close());
     engine?.parked.add(this);
-    const verdict = await this.#execute();
+    const executed = this.#execute();
+    if (this.#attempts === undefined) this.#limitWait();
+    const verdict = await executed;
     const wasStopped = this.#stop.signal.aborted;
     engine?.parked.delete(this);
     stopListening?.();
@@ -77,7 +83,23 @@ export class PolicyCall<T> {
 
   /** Ends the attempt in flight, and sends no more. */
   close(): void {
+    this.#waiting?.cancel();
     this.#stop.abort(over);
+  }
+
+  #limitWait(): void {
+    const { runtime, deadlineMs } = this.#init;
+    // Leaves the check of a bad value to the attempt.
+    if (typeof deadlineMs !== 'number' || !(deadlineMs >= 0 && deadlineMs <= timerMaxMs)) return;
+    this.#waiting = runtime.timer(deadlineMs, () => {
+      const message = `the policy has not started the call within ${deadlineMs} ms, as in the queue of a bulkhead: make fewer calls at once, or raise deadlineMs`;
+      this.#state = {
+        name: 'final',
+        error: new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' }),
+        isTimedOut: false,
+      };
+      this.close();
+    });
   }
 
   /**
@@ -98,6 +120,7 @@ export class PolicyCall<T> {
   }
 
   #attempt(signal: AbortSignal): Promise<unknown> {
+    this.#waiting?.cancel();
     const attempt = this.#attempts?.then(() => this.#sendIfSafe(signal)) ?? this.#sendIfSafe(signal);
     // The policy gets the error.
     this.#attempts = attempt.catch(() => undefined);

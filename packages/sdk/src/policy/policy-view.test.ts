@@ -286,6 +286,31 @@ describe('errors of a policy', () => {
     expect(await timesWritten()).toBe(0);
   });
 
+  test.each([{ deadlineMs: 1_000 }, {}])(
+    'a write that is stranded in a bulkhead ends with its deadline (%j), and is never sent',
+    async (limit) => {
+      const { c, client, failure, timesWritten } = await start();
+      const view = withPolicy(client, bulkhead(1, 10));
+      const leaving = new AbortController();
+      void view.put('first', 'v');
+      void view.put('second', 'v', { signal: leaving.signal }).catch(() => undefined);
+      const stranded = view.put('k', 'old', limit);
+      leaving.abort();
+      expect(await failure(stranded)).toMatchObject({ code: 'deadline-exceeded', outcome: 'not-applied' });
+      await c.run(view.put('k', 'new'));
+      await c.advance(1_000);
+      expect(await timesWritten()).toBe(1);
+    },
+  );
+
+  test('a write that has waited in a bulkhead has its whole deadline for the attempt', async () => {
+    const { c, client, timesWritten } = await start();
+    const view = withPolicy(client, bulkhead(1, 10));
+    await c.run(view.get('k'));
+    await c.run(Promise.all([view.put('first', 'v'), view.put('k', 'v', { deadlineMs: 250 })]));
+    expect(await timesWritten()).toBe(1);
+  });
+
   test('any other error is refused', async () => {
     const { client, failure } = await start();
     const cause = new Error('not today');

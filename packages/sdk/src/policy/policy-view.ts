@@ -20,10 +20,7 @@ import { type Policy, PolicyCall } from './policy-call.ts';
  * not change, so its renewals, watches and recipes never pass through the policy.
  *
  * Whatever the policy handles, a write is sent again only after the outcome `not-applied`, and a fallback replaces only the result of
- * `get` and `list`. `deadlineMs` limits each attempt, and `signal` ends the whole call.
- *
- * Give a bulkhead a queue only on cockatiel 4. On version 3, a call that is cancelled in the queue can leave those behind it waiting
- * while places are free, so that a write is sent much later.
+ * `get` and `list`. `deadlineMs` limits the wait for the first attempt, and then each attempt. `signal` ends the whole call.
  *
  * @throws ConclaveError `invalid-argument`. Calls of the view also reject with `unavailable` for an open circuit, `too-many-requests` for a
  * full bulkhead, `deadline-exceeded` for a timeout, and `refused` for any other error of the policy, which is then the `cause`
@@ -134,11 +131,20 @@ export class PolicyView<Fallback = never> {
   ): Promise<T> {
     if (typeof (options ?? {}) !== 'object') throw invalidArgument(`options must be an object, not ${typeOf(options)}`);
     const given = snapshotOf(options ?? ({} as Options));
-    const { runtime, lease } = this.plain;
+    const { runtime, lease, context } = this.plain;
     // A bulkhead starts a queued call from within another one, whose trace and context it would get.
     const attempt = AsyncResource.bind((signal: AbortSignal) => send(Object.assign(Object.create(given), { ...given, signal })));
     const signal = given.signal ?? undefined;
-    return await new PolicyCall<T>({ policy: this.#policy, runtime, engine: lease?.engine, mayWrite, signal, send: attempt }).run();
+    const deadlineMs = given.deadlineMs ?? context?.deadlineMs;
+    return await new PolicyCall<T>({
+      policy: this.#policy,
+      runtime,
+      engine: lease?.engine,
+      mayWrite,
+      signal,
+      deadlineMs,
+      send: attempt,
+    }).run();
   }
 }
 recogniseCopies(PolicyView, 'policy-view');
