@@ -9,7 +9,7 @@ import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 
 const example = `import { barrier } from '@conclave/recipes/kit';
-const step = await barrier(client, 'import', { parties: 3 });
+const step = await barrier(client, 'import', { parties: 3, participant: 'eu' });
 await step.wait();`;
 
 const tones = { lost: 'critical', working: 'plain', waiting: 'info', done: 'good' } as const;

@@ -96,8 +96,11 @@ const functions: Record<string, readonly [options: readonly Option[], call: Call
   config: [start, (name, options) => openAndClose(config(client, name, { schema, ...options }))],
   flags: [start, (name, options) => openAndClose(flags(client, name, options))],
   shards: [[...start, 'ttlSeconds'], (name, options) => openAndClose(shards(client, name, [], nothing, options))],
-  barrier: [turn, (name, options) => openAndClose(barrier(client, name, { parties: 1, ...options }))],
-  'barrier.wait': [request, (name, options) => whileOpen(barrier(client, name, { parties: 1 }), (step) => step.wait(options))],
+  barrier: [turn, (name, options) => openAndClose(barrier(client, name, { parties: 1, participant: 'eu', ...options }))],
+  'barrier.wait': [
+    request,
+    (name, options) => whileOpen(barrier(client, name, { parties: 1, participant: 'eu' }), (step) => step.wait(options)),
+  ],
   latch: [turn, (name, options) => latch(client, name, { count: 1, ...options })],
   'latch.countDown': [request, async (name, options) => await (await openLatch(name)).countDown('second', options)],
   'latch.wait': [request, async (name, options) => await (await openLatch(name)).wait(options)],
@@ -197,7 +200,7 @@ describe('a timeoutMs of 0 does not wait for other processes:', () => {
   });
 
   test('barrier.wait', async () => {
-    await using step = await barrier(client, freshName(), { parties: 2 });
+    await using step = await barrier(client, freshName(), { parties: 2, participant: 'eu' });
     await expect(step.wait(now)).rejects.toMatchObject({ code: 'barrier-timeout', message: expect.stringContaining('1 of 2 are missing') });
   });
 

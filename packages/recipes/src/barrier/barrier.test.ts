@@ -20,7 +20,9 @@ async function party(c: TestCluster, participant: string, parties = 2, calls: st
 
 onEveryTarget('barriers and latches', (target) => {
   test('lets all through round after round, and leaves no key', async () => {
-    const gates = await Promise.all([1, 2, 3].map(() => barrier(target.namespace, 'step', { parties: 3, ttlSeconds: 600 })));
+    const gates = await Promise.all(
+      [1, 2, 3].map((at) => barrier(target.namespace, 'step', { parties: 3, participant: `${at}`, ttlSeconds: 600 })),
+    );
     const log: number[] = [];
     await Promise.all(
       gates.map(async (gate) => {
@@ -43,7 +45,9 @@ test.each([2, 20])('a round of %i parties costs one write each and one more', as
   await using c = await cluster({ size: 1 });
   const calls: string[] = [];
   const client = await c.client({ middleware: [noting(calls)] });
-  const gates = await c.run(Promise.all(Array.from({ length: parties }, () => barrier(client, 'step', { parties }))));
+  const gates = await c.run(
+    Promise.all(Array.from({ length: parties }, (_, at) => barrier(client, 'step', { parties, participant: `${at}` }))),
+  );
   calls.length = 0;
   await c.run(Promise.all(gates.map((gate) => gate.wait())));
   await c.advance(1_000);
@@ -136,7 +140,7 @@ test('reports a loss from the time in which its view had failed', async () => {
       });
     return Object.assign(own, { changes });
   }) as typeof view;
-  const gate = await c.run(barrier(client, 'step', { parties: 2 }));
+  const gate = await c.run(barrier(client, 'step', { parties: 2, participant: 'own' }));
   await c.advance(200);
   await c.run(b.gate.close());
   await expect(c.run(gate.wait({ timeoutMs: 10_000 }))).rejects.toMatchObject(failure('participant-lost', '"b"'));
@@ -182,7 +186,7 @@ test('rejects joining as lost if the lease ends before the first write', async (
     next();
   };
   const client = await c.client({ middleware: [revoking] });
-  await expect(c.run(barrier(client, 'step', { parties: 2 }))).rejects.toMatchObject({ code: 'barrier-lost' });
+  await expect(c.run(barrier(client, 'step', { parties: 2, participant: 'own' }))).rejects.toMatchObject({ code: 'barrier-lost' });
   const loaded = await c.run(latch(client, 'loaded', { count: 1 }));
   await expect(c.run(loaded.join('eu'))).rejects.toMatchObject(failure('participant-lost', 'call join() again'));
 });
@@ -284,12 +288,12 @@ test('a removed latch rejects its waiters, and its participants do not count for
 });
 
 test('refuses wrong arguments of barriers and latches, and needs no client when fixed', async () => {
-  const gate = await barrier(undefined, 'a', { parties: 2, fixed: true });
+  const gate = await barrier(undefined, 'a', { parties: 2, participant: 'own', fixed: true });
   const open = await latch(undefined, 'a', { count: 2, fixed: true });
   await Promise.all([gate.wait(), open.wait(), open.join('eu').then((eu) => eu.countDown())]);
   for (const call of [
-    () => barrier(undefined, 'a', { parties: 2 }),
-    () => barrier(undefined, 'a', { parties: 0, fixed: true }),
+    () => barrier(undefined, 'a', { parties: 2, participant: 'own' }),
+    () => barrier(undefined, 'a', { parties: 0, participant: 'own', fixed: true }),
     () => barrier(undefined, 'a', undefined as never),
     () => latch(undefined, 'a', { count: 1, ttlSeconds: 0.5, fixed: true }),
     () => gate.wait({ timeoutMs: -1 }),
@@ -297,4 +301,22 @@ test('refuses wrong arguments of barriers and latches, and needs no client when 
     () => open.countDown(undefined as never),
   ])
     await expect(call()).rejects.toMatchObject({ code: 'invalid-argument' });
+});
+
+test.each([undefined, null])('refuses the participant %s before it grants a lease', async (participant) => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const joining = barrier(client, 'step', { parties: 2, participant: participant as never });
+  await expect(joining).rejects.toMatchObject(failure('invalid-argument', 'needs the option participant'));
+  expect(await c.run(client.lease.list())).toEqual([]);
+});
+
+test('meets a participant without a name, as release 0.8.0 writes it', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const lease = await c.run(client.lease.grant({ ttlSeconds: 60 }));
+  await c.run(client.put('conclave/barrier/1/step/members/0', '{"parties":2,"hasArrived":false}', { lease }));
+  const { gate } = await party(c, 'a');
+  await c.run(client.put('conclave/barrier/1/step/members/0', '{"parties":2,"hasArrived":true}', { lease }));
+  await c.run(gate.wait({ timeoutMs: 10_000 }));
 });

@@ -11,8 +11,8 @@ import { type BarrierWaitOptions, toParticipant, ttlSecondsDefault } from './wai
 export interface BarrierOptions {
   /** Number of participants that go on together, from 1 to 1,000. */
   readonly parties: number;
-  /** Name of this participant, up to 255 characters. Joining replaces an earlier one with this name. Default: only its process is named. */
-  readonly participant?: string | undefined;
+  /** Name of this participant, up to 255 characters. Keep it across restarts: joining replaces an earlier one with this name. */
+  readonly participant: string;
   /** Time after which a participant that has died is reported, in seconds. Default: 10. */
   readonly ttlSeconds?: number | undefined;
   /** Maximum time for each step of joining, in milliseconds. Default: 30,000. */
@@ -70,18 +70,24 @@ const barrierOptions = new OptionTable<BarrierOptions>('barrier', {
  * ```ts
  * import { barrier } from '@conclave/recipes/kit';
  *
- * const one = await barrier(client, 'import', { parties: 2 });
- * const other = await barrier(client, 'import', { parties: 2 });
+ * const one = await barrier(client, 'import', { parties: 2, participant: 'eu' });
+ * const other = await barrier(client, 'import', { parties: 2, participant: 'us' });
  * await Promise.all([one.wait(), other.wait({ timeoutMs: 60_000 })]);
  * await Promise.all([one.close(), other.close()]);
  * ```
  */
 export async function barrier(client: Namespace | undefined, name: string, options: BarrierOptions): Promise<Barrier> {
   const own = toName(name, 'a barrier');
-  if (typeof options !== 'object' || options === null) throw invalidArgument('barrier needs options, such as { parties: 3 }');
+  if (typeof options !== 'object' || options === null)
+    throw invalidArgument('barrier needs options, such as { parties: 3, participant: "eu" }');
   const checked = barrierOptions.check(options);
   const { parties, ttlSeconds = ttlSecondsDefault, fixed } = checked;
-  const participant = checked.participant === undefined ? undefined : toParticipant(checked.participant);
+  if (checked.participant === undefined)
+    throw invalidArgument(
+      'barrier needs the option participant, or a process that restarts counts twice: pass a name that differs between the parties and ' +
+        'survives a restart, such as a region. With randomUUID(), each call counts as a new participant',
+    );
+  const participant = toParticipant(checked.participant);
   if (fixed === true) {
     const live = new LiveValue<BarrierState>({ isSynced: true, issues: [], joined: parties, waiting: 0 });
     return handleOf(await offlineClient(), { live, checkAge() {}, async wait() {}, close: async () => live.end() });

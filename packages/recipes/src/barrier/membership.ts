@@ -36,7 +36,7 @@ export interface BarrierState {
 export interface MembershipSettings {
   readonly name: string;
   readonly parties: number;
-  readonly participant: string | undefined;
+  readonly participant: string;
 }
 
 /** Returns an identity that a participant shares with its replacement after a restart. */

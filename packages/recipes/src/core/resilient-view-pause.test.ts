@@ -17,7 +17,7 @@ test.for([
       flags(client, 'shop'),
       config(client, 'cart', { schema }),
       discover(client, 'cart'),
-      barrier(client, 'step', { parties: 2, ttlSeconds: 60 }),
+      barrier(client, 'step', { parties: 2, participant: 'eu', ttlSeconds: 60 }),
     ]),
   );
   const status = (await store.run(flags(client, 'other'))).status();

@@ -61,7 +61,7 @@ const uses: Record<string, (client: Namespace, name: string) => Promise<unknown>
     await eventually('the empty queue', async () => Object.values(await items.counts()).every((count) => count === 0));
   },
   async barrier(client, name) {
-    await using step = await barrier(client, name, { parties: 1 });
+    await using step = await barrier(client, name, { parties: 1, participant: 'eu' });
     await step.wait();
   },
   async latch(client, name) {

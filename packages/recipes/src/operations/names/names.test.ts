@@ -31,7 +31,7 @@ test('lists the names of every recipe', async () => {
     await ops.flags.set('shop', name, rollout({ percent: 5 }));
     await semaphore(client, name, { limit: 1 });
     await shards(client, name, [], () => undefined);
-    await barrier(client, name, { parties: 2 });
+    await barrier(client, name, { parties: 2, participant: 'eu' });
     await latch(client, name, { count: 2 });
     await (await counter(client, name)).add(1);
     await (await ids(client, name)).next();
