@@ -12,6 +12,7 @@ export type RecipeErrorCode =
   | 'lease-in-use'
   | 'job-timeout'
   | 'counter-overflow'
+  | 'ids-went-back'
   | 'rate-limit-timeout'
   | 'barrier-timeout'
   | 'barrier-lost'

@@ -1,7 +1,6 @@
 import { counter, ids } from '@conclave/recipes/kit';
 import { type Middleware, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
-import { captureWarnings } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
 
@@ -138,15 +137,23 @@ test('reserves ids ahead with two calls a batch, and uses them while the store i
   expect(await c.run(orders.next())).toBeGreaterThan(200);
 });
 
-test('warns when the key of ids was deleted, and continues above its own', async () => {
-  using warnings = captureWarnings();
+test('refuses ids after their key went back, until it is raised', async () => {
   await using c = await cluster({ size: 1 });
   const client = await c.client();
+  const stored = 'conclave/ids/1/orders/reserved';
+  const wentBack = { code: 'ids-went-back', outcome: 'not-applied' };
   const orders = await ids(client, 'orders', { batch: 10 });
   await c.run(orders.next());
-  await c.run(client.delete('conclave/ids/1/orders/reserved'));
-  expect(sorted(await c.run(Promise.all(times(20, () => orders.next()))))).toEqual(upTo(21).slice(1));
-  expect(warnings.codes()).toEqual(['CONCLAVE_IDS_WENT_BACK']);
+  await c.run(client.delete(stored));
+  for (const id of [2, 3, 4, 5, 6]) expect(await orders.next()).toBe(id);
+  await c.advance(1_000);
+  await expect(c.run(orders.next())).rejects.toMatchObject(wentBack);
+  expect((await c.run(client.get(stored)))?.value).toBe('10');
+  // The reservation of a process that has noticed nothing is no raise.
+  await c.run((await ids(client, 'orders', { batch: 10 })).next());
+  await expect(c.run(orders.next())).rejects.toMatchObject(wentBack);
+  await c.run(client.put(stored, '5000'));
+  expect(await c.run(orders.next())).toBe(5_001);
 });
 
 test('refuses wrong arguments of counters and ids before anything is written', async () => {

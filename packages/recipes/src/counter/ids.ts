@@ -1,4 +1,4 @@
-import { ConclaveError, isRetryable, type Namespace, retry } from '@conclave/sdk';
+import { ConclaveError, isRetryable, type KeyValue, type Namespace, retry } from '@conclave/sdk';
 import { waitUntil, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
@@ -32,7 +32,7 @@ export interface Ids {
   /**
    * Returns an id, which is higher than all that this object has returned. Waits for the store only if no reserved id is left.
    *
-   * @throws ConclaveError `deadline-exceeded`, `cancelled`, `counter-overflow`, `invalid-value`, `permission-denied`, …
+   * @throws ConclaveError `deadline-exceeded`, `cancelled`, `counter-overflow`, `ids-went-back`, `invalid-value`, `permission-denied`, …
    */
   next(options?: CounterCallOptions): Promise<number>;
 }
@@ -76,6 +76,12 @@ interface Waiter {
   reject(error: unknown): void;
 }
 
+interface Stored {
+  readonly reserved: number;
+  /** Number of writes of the key. */
+  readonly version: number;
+}
+
 /** Ids that a process has reserved and not yet returned. */
 class ReservedIds {
   readonly #client: Namespace;
@@ -89,6 +95,8 @@ class ReservedIds {
   /** Set after a failure, so that ids that are left do not each cause a failing call. */
   #hasFailed = false;
   #trouble: unknown;
+  /** Last known state of the key, from when it went back until it is raised. */
+  #loss: Stored | undefined;
 
   constructor(client: Namespace, name: string, batch: number) {
     this.#client = client;
@@ -156,24 +164,42 @@ class ReservedIds {
     let last = 0;
     const plan = ({ keys }: Snapshot): Writes => {
       const reserved = valueIn(keys.get(target));
-      if (reserved < this.#highest) this.#warnOfLoss(reserved);
-      first = Math.max(reserved, this.#highest) + 1;
+      const version = Number((keys.get(target) as KeyValue | undefined)?.version ?? 0);
+      if (reserved < this.#highest) {
+        // Other processes may have got the ids that are left here.
+        this.#ranges.length = 0;
+        this.#left = 0;
+        this.#loss = { reserved, version };
+        return new Map([[target, `${this.#highest}`]]);
+      }
+      if (this.#loss !== undefined && !this.#wasRaised(this.#loss, { reserved, version })) {
+        this.#loss = { reserved, version };
+        return new Map();
+      }
+      this.#loss = undefined;
+      first = reserved + 1;
       if (first > valueMax) throw recipeError('counter-overflow', `all ids of "${this.#name}" up to ${valueMax} are used`);
       last = Math.min(valueMax, first - 1 + this.#batch * Math.max(1, Math.ceil(this.#waiters.size / this.#batch)));
       return new Map([[target, `${last}`]]);
     };
     const onConflict = (conflicts: number): Promise<void> => afterConflict(this.#client.runtime, conflicts);
-    await compareAndSwap(etcdStore(this.#client), { subject: `the ids "${this.#name}"`, onConflict, targets: [target], plan });
+    const swap = { subject: `the ids "${this.#name}"`, onConflict, targets: [target], plan };
+    const revision = await compareAndSwap(etcdStore(this.#client), swap);
+    if (this.#loss !== undefined) {
+      if (revision > 0n) this.#loss = { reserved: this.#highest, version: this.#loss.version + 1 };
+      const message =
+        `the ids "${this.#name}" went back, by a restore or a change of their key, and would repeat: ` +
+        'raise them well above the highest id in use with "conclave counters raise"';
+      throw recipeError('ids-went-back', message);
+    }
     this.#ranges.push({ next: first, last });
     this.#left += last - first + 1;
     this.#highest = last;
   }
 
-  #warnOfLoss(reserved: number): void {
-    this.#client.runtime.log.warn(
-      { code: 'CONCLAVE_IDS_WENT_BACK', err: new Error(`the store has ${reserved}, and this process had reserved ${this.#highest}`) },
-      `the ids "${this.#name}" went back, by a restore or a change of their key, and may repeat: ` +
-        'raise them above the highest id in use with "conclave counters raise"',
-    );
+  /** The key does not say who wrote it. A rise of one batch for each write comes from processes that have not noticed the loss. */
+  #wasRaised(before: Stored, now: Stored): boolean {
+    const rise = now.reserved - before.reserved;
+    return now.reserved > Math.max(before.reserved, this.#highest) && rise !== (now.version - before.version) * this.#batch;
   }
 }
