@@ -1,5 +1,6 @@
 import { type ScheduleOptions, schedule } from '@conclave/recipes';
-import type { Namespace } from '@conclave/sdk';
+import { connect, type Namespace } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
 import { describe, expect, test } from 'vitest';
 import { notedCluster } from '../../test/noted-cluster.ts';
 
@@ -18,6 +19,13 @@ describe('a second schedule of one name', () => {
     await using n = await notedCluster();
     const calls = [open(n.client), open(n.client.namespace('a/')), open(n.other), open(n.client, { fixed: [] })];
     expect(await n.store.run(Promise.all(calls))).toHaveLength(4);
+  });
+
+  test('is accepted in a client that shares only the runtime', async () => {
+    await using server = await startServer();
+    await using first = await connect({ endpoints: 'memory', transport: server.transport });
+    await using second = await connect({ endpoints: 'memory', transport: server.transport, runtime: first.runtime });
+    expect(await Promise.all([open(first), open(second)])).toHaveLength(2);
   });
 
   test('is accepted once the first is closing or aborted', async () => {

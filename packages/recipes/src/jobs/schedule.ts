@@ -26,8 +26,8 @@ export interface ScheduleCloseOptions {
 
 const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: anything });
 
-/** Records of the schedules that are open, by client. The namespaces of a client share its runtime. */
-const openRecords = sharedByCopies('open-schedules', new WeakMap<Namespace['runtime'], Set<string>>());
+/** Records of the schedules that are open, by the signal `closed`, which all namespaces of a client share. */
+const openRecords = sharedByCopies('open-schedules', new WeakMap<object, Set<string>>());
 
 /**
  * Runs `body` at the times of a cron pattern or an interval, once in the whole fleet. Every process calls `schedule`, and one of them
@@ -116,12 +116,13 @@ async function open(
 /** Reserves the name in the client until the job begins to close. Of two bodies with one name, only one would run. */
 function claimName({ client, name, lifetime }: LocalJob): void {
   const record = fullName(client, keysOf(name).record);
-  const records = openRecords.get(client.runtime) ?? new Set();
+  const owner = client.context?.closed ?? client;
+  const records = openRecords.get(owner) ?? new Set();
   if (records.has(record))
     throw invalidArgument(
       `this client already has a schedule "${name}", and only one of them would run each time: give each job its own name, or close the first. To act as two processes, use two clients`,
     );
-  openRecords.set(client.runtime, records.add(record));
+  openRecords.set(owner, records.add(record));
   lifetime.signal.addEventListener('abort', () => records.delete(record));
 }
 
