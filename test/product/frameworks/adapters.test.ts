@@ -22,7 +22,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
 import { captureWarnings, eventually } from '@conclave/testkit';
-import { Controller, Get, type INestApplication, Injectable, type ModuleMetadata, Scope } from '@nestjs/common';
+import { Controller, Get, type INestApplication, Injectable, type ModuleMetadata, Scope, UseGuards } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import Fastify, { type FastifyServerOptions } from 'fastify';
 import { defer } from 'rxjs';
@@ -194,6 +194,29 @@ describe('NestJS', () => {
     const shared = await create([class Orders extends Job {}, class Invoices extends Job {}]);
     await expect(shared.init()).rejects.toThrow('Orders.work and Invoices.work both declare the job "sync"');
     await (await create([class Orders extends Job {}, Own])).init();
+    expect(logged).toEqual([]);
+  });
+
+  test('refuses two methods that lead one election', async () => {
+    class Mailer {
+      @WhileLeading('leader')
+      send(): void {}
+      @WhileLeading('leader')
+      clean(): void {}
+    }
+    await expect((await create([Mailer])).init()).rejects.toThrow('Mailer.send and Mailer.clean both declare the election "leader"');
+  });
+
+  test('refuses a job on a guard, unless that is also a provider', async () => {
+    class Guard {
+      canActivate = (): boolean => true;
+      @Scheduled('keys', '0 3 * * *')
+      refresh(): void {}
+    }
+    @UseGuards(Guard)
+    class Orders {}
+    await expect((await create([Orders])).init()).rejects.toThrow('@Scheduled on Guard.refresh would never run');
+    await (await create([Orders, Guard])).init();
     expect(logged).toEqual([]);
   });
 

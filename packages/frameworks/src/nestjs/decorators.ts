@@ -14,7 +14,6 @@ export interface Duty {
   readonly key: string | symbol;
   /** Job or election, such as `the job "report"`. */
   readonly subject: string;
-  readonly isJob: boolean;
   start(conclave: Conclave, instance: object): unknown;
 }
 
@@ -154,7 +153,6 @@ function duty(
       title: titleOf(decorator, prototype, key, descriptor),
       key,
       subject,
-      isJob: decorator === 'Scheduled',
       // The method is looked up at each call, because other decorators may have replaced it.
       start: (conclave, instance) =>
         start(conclave, (...args) => Reflect.apply(Reflect.get(instance, key) as Method, instance, args), instance),

@@ -10,17 +10,11 @@ interface Owner {
 }
 
 /**
- * Warns of each method that will not run as its decorator says. Returns the further instances of providers that several modules list,
- * whose jobs the first instance runs.
+ * Returns the further instances of providers that several modules list, whose methods the first instance runs.
  *
- * @throws ConclaveError `invalid-argument` if two methods declare one job
+ * @throws ConclaveError `invalid-argument` for a method that would not run as its decorator says
  */
 export function checkMethods(modules: ModulesContainer, log: Logger): ReadonlySet<object> {
-  const warn = (message: string): void => log.error({ code: 'CONCLAVE_JOB_NOT_RUN' }, message);
-  const warnOfNever = (object: unknown): void => {
-    for (const { title } of dutiesOf(Object(object)))
-      warn(`${title} never runs, because its instance is no provider that lasts: move it to a singleton provider`);
-  };
   const owners = new Map<string, Owner>();
   const seen = new Set<unknown>();
   const copies = new Set<object>();
@@ -28,12 +22,13 @@ export function checkMethods(modules: ModulesContainer, log: Logger): ReadonlySe
   for (const wrapper of all.flatMap(({ providers, controllers }) => [...providers.values(), ...controllers.values()])) {
     const { token, instance, metatype } = wrapper;
     if (!wrapper.isDependencyTreeStatic() || wrapper.isTransient) {
-      if (typeof token === 'function') warnOfNever(token.prototype);
+      refuseDuties(metatype?.prototype);
+      if (typeof token === 'function') refuseDuties(token.prototype);
       else if (wrapper.isFactory) {
-        // Wraps the factory, because the class of its result is unknown until it has run.
+        // The class of the result is unknown until the factory has run, and then an error would fail a request instead of the start.
         wrapper.metatype = async (...args: unknown[]): Promise<unknown> => {
           const made: unknown = await Reflect.apply(metatype as () => unknown, undefined, args);
-          if (!seen.has(made)) warnOfNever(made);
+          if (!seen.has(made)) for (const duty of dutiesOf(Object(made))) log.error({ code: 'CONCLAVE_JOB_NOT_RUN' }, neverRuns(duty));
           return made;
         };
       }
@@ -49,13 +44,20 @@ export function checkMethods(modules: ModulesContainer, log: Logger): ReadonlySe
         continue;
       }
       const both = [owner, { duty, instance }].map((one) => `${one.instance.constructor.name}.${String(one.duty.key)}`).join(' and ');
-      const message = `${both} both declare ${duty.subject}, so only one of them runs at a time: give each a decorator with its own name`;
-      if (duty.isJob) throw invalidArgument(message);
-      warn(message);
+      throw invalidArgument(`${both} both declare ${duty.subject}, so only one of them would run: give each a decorator with its own name`);
     }
   }
   const types = new Set([...seen].map((instance) => Object(instance).constructor));
   for (const { metatype } of all.flatMap(({ injectables, middlewares }) => [...injectables.values(), ...middlewares.values()]))
-    if (!types.has(metatype)) warnOfNever(metatype?.prototype);
+    if (!types.has(metatype)) refuseDuties(metatype?.prototype);
   return copies;
+}
+
+function refuseDuties(prototype: unknown): void {
+  const [duty] = dutiesOf(Object(prototype));
+  if (duty !== undefined) throw invalidArgument(neverRuns(duty));
+}
+
+function neverRuns({ title }: Duty): string {
+  return `${title} would never run, because its instance is no provider that lasts as long as the application: move it to a singleton provider`;
 }

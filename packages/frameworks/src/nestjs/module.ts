@@ -170,7 +170,7 @@ class Hooks {
     const copies = checkMethods(this.#modules, conclave.life === undefined ? nestLogger() : conclave.client.runtime.log);
     for (const instance of instances) {
       if (!isHooked && instance !== this) this.#drainBefore(instance, 'onModuleDestroy');
-      for (const duty of dutiesOf(instance)) if (!(duty.isJob && copies.has(instance))) await duty.start(conclave, instance);
+      for (const duty of dutiesOf(instance)) if (!copies.has(instance)) await duty.start(conclave, instance);
     }
     http.listen$.subscribe(
       () => void conclave.listening(http.httpAdapter.getHttpServer() as NodeServer, http.httpAdapter.getInstance<object>()),
@@ -208,11 +208,6 @@ class Hooks {
     const instances = new Set<object>();
     for (const wrapper of [...this.#discovery.getProviders(), ...this.#discovery.getControllers()]) {
       const isSingleton = wrapper.isDependencyTreeStatic() && !wrapper.isTransient;
-      const [duty] = isSingleton ? [] : dutiesOf((wrapper.metatype?.prototype as object | undefined) ?? null);
-      if (duty !== undefined)
-        throw invalidArgument(
-          `${duty.title} would never run, because its class is transient or depends on a request: move it to a singleton`,
-        );
       const lasting: unknown[] = isSingleton
         ? [wrapper.instance]
         : wrapper.getStaticTransientInstances().map((transient) => transient?.instance);
