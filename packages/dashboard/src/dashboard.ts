@@ -73,8 +73,7 @@ const securityHeaders = {
 export function dashboard<Context = unknown>(client: Client, options: DashboardOptions<Context>): Dashboard<Context> {
   if (typeof client?.cluster !== 'object')
     throw invalidOption('the first argument must be the client returned by connect. For a namespace, use the option namespace');
-  const objection = dashboardOptions.objection(options ?? {});
-  if (objection !== undefined) throw invalidOption(objection);
+  dashboardOptions.check(options as DashboardOptions);
   return handlerOf(client, options ?? {}, undefined);
 }
 
@@ -102,6 +101,7 @@ export async function dashboardWithLogin(
   options: Omit<DashboardOptions, 'authorize'>,
   connectAs: ConnectAs,
 ): Promise<Dashboard> {
+  dashboardOptions.check(options);
   await assertAuthentication(connectAs);
   return handlerOf(client, options, new Logins(client.runtime, connectAs, options.namespace));
 }

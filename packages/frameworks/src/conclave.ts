@@ -4,6 +4,7 @@ import type { Dashboard } from '@conclave/dashboard';
 import {
   type Config,
   type Discovery,
+  type FixedTurnOptions,
   type FlagDefaults,
   type Flags,
   type Leadership,
@@ -23,12 +24,44 @@ import {
 } from '@conclave/recipes';
 import type { RateLimit, RateLimitOptions, WorkQueue, WorkQueueOptions } from '@conclave/recipes/kit';
 import type { BodyResult, Client, ClientState, JsonValue, TypedBody } from '@conclave/sdk';
-import { notGenerator } from '@conclave/sdk/internal';
+import { handedOut, KnownOptions, notGenerator } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 import { FailedStart } from './failed-start.ts';
 import type { LifeCycle } from './life-cycle.ts';
 import type { ConclaveOptions } from './options.ts';
 import type { NodeServer } from './requests.ts';
+
+const healthOptions = new KnownOptions<HealthCheckOptions>('health', { requireStore: true });
+// The recipes would check these names too late: a job or an election waits for the application's start, and a decorator for a call.
+export const lockOptions: KnownOptions<LockOptions & FixedTurnOptions> = new KnownOptions('lock', {
+  ttlSeconds: true,
+  lease: true,
+  session: true,
+  timeoutMs: true,
+  signal: true,
+  fixed: true,
+});
+const scheduleOptions = new KnownOptions<ScheduleOptions>('schedule', {
+  timezone: true,
+  missed: true,
+  overlap: true,
+  retries: true,
+  maxRetryDelayMs: true,
+  maxAttempts: true,
+  retryDelayMs: true,
+  timeLimitMs: true,
+  fixed: true,
+  signal: true,
+  lazy: true,
+  ttlSeconds: true,
+});
+const leadOptions = new KnownOptions<Omit<LeadOptions, 'signal' | 'fixed'>>('lead', {
+  ttlSeconds: true,
+  value: true,
+  health: true,
+  onError: true,
+  session: true,
+});
 
 /** Options of {@link Conclave.health}. */
 export interface HealthCheckOptions {
@@ -150,7 +183,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
     // JavaScript callers may pass the options first, as the recipe allows.
     if (typeof options === 'function' && typeof body !== 'function') return this.lock(name, options as LockBody<Result>, body);
     const { client } = this.#parts;
-    const call = lock(client, name, body, client === undefined ? { ...options, fixed: true } : options);
+    const call = client === undefined ? fixedLock(name, body, options) : lock(client, name, body, options);
     if (!this.#working.signal.aborted) return call;
     this.#locksAtStart++;
     return call.finally(() => this.#locksAtStart--);
@@ -178,7 +211,8 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
     if (typeof options === 'function' && typeof body !== 'function') return await this.schedule(name, pattern, options, body);
     const { client } = this.#parts;
     // Without a store, the job is only checked.
-    const open = (): Promise<Schedule> => schedule(client, name, pattern, body, client === undefined ? { ...options, fixed: [] } : options);
+    const checked = scheduleOptions.check(options);
+    const open = (): Promise<Schedule> => schedule(client, name, pattern, body, client === undefined ? { ...checked, fixed: [] } : checked);
     const start = async (signal: AbortSignal): Promise<void> => {
       const opened = await open();
       if (signal.aborted) await opened.close();
@@ -202,7 +236,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
     if (typeof name !== 'string' || name === '' || typeof body !== 'function')
       throw invalidArgument('lead needs the name of an election, and then the function to run');
     notGenerator(body);
-    const health = options?.health ?? undefined;
+    const health = leadOptions.check(options)?.health ?? undefined;
     if (health !== undefined && typeof (typeof health === 'object' ? health.check : health) !== 'function')
       throw invalidArgument(`the health check of the election "${name}" must be a function, which looks at the leader's work`);
     const { client } = this.#parts;
@@ -211,7 +245,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
 
   /** Returns whether this instance should get traffic, for a readiness probe. Makes no request. */
   health(options?: HealthCheckOptions): ConclaveHealth {
-    const { requireStore = true } = options ?? {};
+    const { requireStore = true } = healthOptions.check(options) ?? {};
     const { client, settings, flags, services } = this.#parts;
     const store = client?.state.state ?? 'ready';
     if (this.signal.aborted) return { status: 'down', store, message: 'the service is shutting down' };
@@ -336,6 +370,10 @@ export function inRealTime<T>(client: Client | undefined, work: Promise<T>): Pro
   return work;
 }
 
+async function fixedLock<Result>(name: LockName, body: LockBody<Result>, options: LockOptions): Promise<Result> {
+  return await lock(undefined, name, body, { ...lockOptions.check(options), fixed: true });
+}
+
 function controllerForMany(): AbortController {
   const controller = new AbortController();
   setMaxListeners(0, controller.signal);
@@ -345,3 +383,5 @@ function controllerForMany(): AbortController {
 function missing(message: string): never {
   throw invalidArgument(message);
 }
+
+handedOut(Conclave.prototype);

@@ -8,8 +8,8 @@ import {
   register,
 } from '@conclave/recipes';
 import { type Client, type ConnectOptions, isConclaveError } from '@conclave/sdk';
-import { KnownOptions } from '@conclave/sdk/internal';
-import { invalidArgument, rejectUnknownOptions } from './errors.ts';
+import { connectOptions, KnownOptions } from '@conclave/sdk/internal';
+import { invalidArgument } from './errors.ts';
 import { assertRegistration, type ServerRegistration, type ShutdownOptions } from './life-cycle.ts';
 
 /** Options of the module for NestJS and of the plugin for Fastify. */
@@ -77,11 +77,12 @@ export function servicesOf(given: ConclaveOptions['discover'] = []): Readonly<Re
 }
 
 export async function assertOptions(options: ConclaveOptions): Promise<void> {
-  rejectUnknownOptions(conclaveOptions, options);
+  conclaveOptions.check(options);
   const { name, url, connect: connecting, register: registering = {}, flags: project, cacheDir, fixed } = options ?? {};
-  rejectUnknownOptions(fixedValues, fixed);
+  fixedValues.check(fixed);
   if (typeof name !== 'string' || name === '') throw invalidArgument("Conclave needs the name of the service, such as name: 'cart'");
   if (typeof connecting === 'string') throw invalidArgument('connect takes the options of the client: pass the address as url');
+  connectOptions.check(connecting);
   const client = options.client;
   if (client !== undefined && typeof client?.drain !== 'function') throw invalidArgument('client must be the client returned by connect');
   if (client !== undefined && (url !== undefined || connecting !== undefined))

@@ -1,10 +1,37 @@
 import { Server } from 'node:net';
 import type { Registration } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
-import { resultOf, waitUntil } from '@conclave/sdk/internal';
+import { handedOut, KnownOptions, resultOf, waitUntil } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 import { LifeCycle, type ServerRegistration, type ShutdownOptions } from './life-cycle.ts';
 import type { NodeServer } from './requests.ts';
+
+const serverOptions = new KnownOptions<RegisterServerOptions>(
+  'registerServer',
+  {
+    host: true,
+    address: true,
+    id: true,
+    state: true,
+    weight: true,
+    zone: true,
+    tags: true,
+    version: true,
+    metadata: true,
+    health: true,
+    session: true,
+    ttlSeconds: true,
+    layout: true,
+    timeoutMs: true,
+    lazy: true,
+    drainMs: true,
+    shutdownTimeoutMs: true,
+    streamTimeoutMs: true,
+    handleSignals: true,
+    onClose: true,
+  },
+  ['fixed', 'signal', 'deadlineMs'],
+);
 
 /** Options of {@link registerServer}. */
 export interface RegisterServerOptions extends ServerRegistration, ShutdownOptions {
@@ -53,7 +80,7 @@ export async function registerServer(
     );
   if (!(server instanceof Server))
     throw invalidArgument('the third argument must be the server, not the application: pass the result of app.listen() or of serve()');
-  const { drainMs, shutdownTimeoutMs, streamTimeoutMs, handleSignals, onClose, ...registering } = options ?? {};
+  const { drainMs, shutdownTimeoutMs, streamTimeoutMs, handleSignals, onClose, ...registering } = serverOptions.check(options) ?? {};
   if (onClose !== undefined && typeof onClose !== 'function') throw invalidArgument('onClose must be a function');
   const life = new LifeCycle(client, service, { drainMs, shutdownTimeoutMs, streamTimeoutMs, handleSignals });
   let closed: Promise<void> | undefined;
@@ -69,7 +96,7 @@ export async function registerServer(
     await listening(client, server);
     life.onSignals(close);
     const registration = await life.register(server, registering);
-    return { registration, signal: life.signal, close, [Symbol.asyncDispose]: close };
+    return handedOut({ registration, signal: life.signal, close, [Symbol.asyncDispose]: close });
   } catch (error) {
     life.cancel();
     throw error;

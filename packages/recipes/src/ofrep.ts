@@ -40,19 +40,14 @@ interface Answer {
 
 const isOrigin = (origin: string): boolean => origin === '*' || /^[a-z][a-z\d+.-]*:\/\/[^/A-Z]+$/.test(origin);
 
-/** Rejects unknown options, because a misspelt `context` or `include` would show flags to callers who must not see them. */
-const ofrepTable = new OptionTable<OfrepOptions<never>>(
-  'an OFREP handler',
-  {
-    context: aFunction,
-    include: aFunction,
-    origins: rule(
-      "a list such as ['https://shop.example'], in lower case and without a path",
-      (value) => Array.isArray(value) && value.every(isOrigin),
-    ),
-  },
-  'reject',
-);
+const ofrepTable = new OptionTable<OfrepOptions<never>>('an OFREP handler', {
+  context: aFunction,
+  include: aFunction,
+  origins: rule(
+    "a list such as ['https://shop.example'], in lower case and without a path",
+    (value) => Array.isArray(value) && value.every(isOrigin),
+  ),
+});
 const bodyBytesMax = 256 * 1_024;
 /** Matches the path of a URL, and never its query or fragment. */
 const route = /^[^?#]*?\/ofrep\/v1\/evaluate\/flags(?:\/([^?#]+?))?\/?(?:[?#]|$)/;

@@ -231,11 +231,11 @@ export interface Operations {
   readonly access?: AccessOperations;
 }
 
-const operationsTable = new OptionTable<OperationsOptions>(
-  'operations',
-  { by: authorshipRules.by, asksServe: aBoolean, client: rule('the client returned by connect', (value) => isClient(value as Namespace)) },
-  'reject',
-);
+const operationsTable = new OptionTable<OperationsOptions>('operations', {
+  by: authorshipRules.by,
+  asksServe: aBoolean,
+  client: rule('the client returned by connect', (value) => isClient(value as Namespace)),
+});
 
 /**
  * Returns the operations on everything that the recipes store in the namespace of a client. Sends nothing by itself.

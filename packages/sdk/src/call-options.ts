@@ -1,16 +1,12 @@
-import { KnownOptions } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
-import type { RequestOptions } from './call/procedure.ts';
 import type { Identity } from './client-context.ts';
 import type { ConnectOptions } from './connect-options.ts';
 import type { ConsumeOptions } from './consume/consumer.ts';
 import type { SyncOptions } from './discovery/endpoint-sync.ts';
 import type { DiscoveryOptions } from './discovery/srv-discovery.ts';
-import type { CompactOptions } from './kv/kv-client.ts';
+import { KnownOptions } from './known-options.ts';
 import type { ScanOptions } from './kv/scan.ts';
-import type { StmOptions } from './kv/stm.ts';
 import type { PasswordCredentials, TokenCredentials } from './login/authenticator.ts';
-import type { SessionOptions } from './session/open-session.ts';
 import type { ViewOptions } from './view/view-options.ts';
 import type { WatchOptions } from './watch/watch-options.ts';
 
@@ -18,7 +14,7 @@ const request = { deadlineMs: true, signal: true } as const;
 
 /** Options nested in those of `connect`. */
 const identity = new KnownOptions<Identity>('identity', { application: true, version: true, host: true, pid: true });
-const credentials = new KnownOptions<PasswordCredentials & TokenCredentials>('connect({ credentials })', {
+const credentials = new KnownOptions<Partial<PasswordCredentials & TokenCredentials>>('connect({ credentials })', {
   username: true,
   password: true,
   preferred: true,
@@ -28,13 +24,12 @@ const tls = new KnownOptions<TlsOptions>('connect({ tls })', { ca: true, pin: tr
 const sync = new KnownOptions<SyncOptions>('connect({ sync })', { intervalMs: true });
 const discovery = new KnownOptions<DiscoveryOptions>('connect({ discovery })', { srv: true, name: true, resolveSrv: true });
 
-export function warnOfConnect(options: ConnectOptions): void {
-  connectOptions.warn(options);
-  credentials.warn(options.credentials);
-  identity.warn(options.identity || undefined);
-  tls.warn(options.tls);
-  sync.warn(options.sync);
-  discovery.warn(options.discovery);
+export function checkNestedOptions(options: ConnectOptions): void {
+  credentials.check(options.credentials);
+  identity.check(options.identity || undefined);
+  tls.check(options.tls);
+  sync.check(options.sync);
+  discovery.check(options.discovery);
 }
 
 export const connectOptions: KnownOptions<ConnectOptions> = new KnownOptions('connect', {
@@ -59,8 +54,6 @@ export const connectOptions: KnownOptions<ConnectOptions> = new KnownOptions('co
   signal: true,
 });
 
-export const compactOptions: KnownOptions<CompactOptions & RequestOptions> = new KnownOptions('compact', { ...request, physical: true });
-
 export const scanOptions: KnownOptions<ScanOptions> = new KnownOptions('scan', {
   ...request,
   pageSize: true,
@@ -70,28 +63,23 @@ export const scanOptions: KnownOptions<ScanOptions> = new KnownOptions('scan', {
   order: true,
 });
 
-export const stmOptions: KnownOptions<StmOptions> = new KnownOptions('stm', {
-  ...request,
-  isolation: true,
-  guards: true,
-  attemptsMax: true,
-  once: true,
-});
-
-export const watchOptions: KnownOptions<WatchOptions> = new KnownOptions('watch', {
-  startRevision: true,
-  prevKv: true,
-  ignore: true,
-  notifyCreated: true,
-  progressNotify: true,
-  fragment: true,
-  overflow: true,
-  bufferedEventsMax: true,
-  bufferedBytesMax: true,
-  onCompacted: true,
-  skipsProgress: true,
-  signal: true,
-});
+export const watchOptions: KnownOptions<Omit<WatchOptions, 'skipsProgress'>> = new KnownOptions(
+  'watch',
+  {
+    startRevision: true,
+    prevKv: true,
+    ignore: true,
+    notifyCreated: true,
+    progressNotify: true,
+    fragment: true,
+    overflow: true,
+    bufferedEventsMax: true,
+    bufferedBytesMax: true,
+    onCompacted: true,
+    signal: true,
+  },
+  ['skipsProgress'],
+);
 
 export const viewOptions: KnownOptions<ViewOptions<string>> = new KnownOptions('view', { ...request, indexes: true, staleAfterMs: true });
 
@@ -102,12 +90,4 @@ export const consumeOptions: KnownOptions<ConsumeOptions> = new KnownOptions('co
   eventsMax: true,
   prevKv: true,
   signal: true,
-});
-
-export const sessionOptions: KnownOptions<SessionOptions> = new KnownOptions('session', {
-  ...request,
-  ttlSeconds: true,
-  lazy: true,
-  regains: true,
-  from: true,
 });

@@ -7,10 +7,13 @@ import type { ConnectObserver } from './connect-observer.ts';
 import type { Engine } from './connection/engine.ts';
 import { pendingTimers } from './counted-timers.ts';
 import { invalidArgument } from './errors/conclave-error.ts';
+import { requestOptions } from './known-options.ts';
 import { type KeyPrefix, type KeyRange, prefix } from './kv/key-range.ts';
 import { concatBytes, isBytes } from './kv/text.ts';
 import type { ShutdownHooks } from './lease/shutdown-hooks.ts';
 import type { Metrics } from './metrics/metrics.ts';
+
+const readableOptions = requestOptions('readable');
 
 /** Names under which the recipes record this program in locks, runs of jobs, registrations and changes. */
 export interface Identity {
@@ -171,6 +174,7 @@ export function contextOf(
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
     addWork: (name, stop, cancel, hasTimeout) => work.add(stop, name, cancel, hasTimeout),
     async readable(options) {
+      readableOptions.check(options);
       const { username } = engine;
       if (username === undefined) return undefined;
       const { roles } = await new UserClient(engine).get(username, options);

@@ -1,17 +1,18 @@
-import { KnownOptions, type Runtime } from '@conclave/wire';
+import type { Runtime } from '@conclave/wire';
 import { AuthClient } from './admin/auth-client.ts';
 import { ClusterClient } from './admin/cluster-client.ts';
 import { MaintenanceClient } from './admin/maintenance-client.ts';
 import { RoleClient } from './admin/role-client.ts';
 import { UserClient } from './admin/user-client.ts';
 import type { RequestOptions } from './call/procedure.ts';
-import { compactOptions, consumeOptions, scanOptions, sessionOptions, stmOptions, viewOptions, watchOptions } from './call-options.ts';
+import { consumeOptions, scanOptions, viewOptions, watchOptions } from './call-options.ts';
 import { type ClientContext, type ContextOptions, contextOf } from './client-context.ts';
 import type { ClientStatus } from './connection/client-status.ts';
 import type { Engine } from './connection/engine.ts';
 import { type ConsumeBody, type ConsumeOptions, Consumer } from './consume/consumer.ts';
 import type { EndpointSync } from './discovery/endpoint-sync.ts';
 import { ConclaveError, cancelled, invalidArgument } from './errors/conclave-error.ts';
+import { KnownOptions } from './known-options.ts';
 import { putExpiring } from './kv/expiring-put.ts';
 import type { KeyPrefix, Target } from './kv/key-range.ts';
 import type { KeyValue } from './kv/key-value.ts';
@@ -135,8 +136,7 @@ class NamespaceView implements Namespace {
   }
 
   scan(target: Target, options?: ScanOptions): Scan {
-    scanOptions.warn(options);
-    return new Scan(this.#core.engine, this.#prefix, target, options ?? {});
+    return new Scan(this.#core.engine, this.#prefix, target, scanOptions.check(options) ?? {});
   }
 
   delete(target: Target, options?: DeleteOptions & WriteOptions): Promise<DeleteResult> {
@@ -144,7 +144,6 @@ class NamespaceView implements Namespace {
   }
 
   compact(revision: Integer, options?: CompactOptions & RequestOptions): Promise<void> {
-    compactOptions.warn(options);
     return this.#kv.compact(revision, options);
   }
 
@@ -155,37 +154,32 @@ class NamespaceView implements Namespace {
   stm<Returned>(body: TypedBody<StmTransaction, Returned>, options?: StmOptions): Promise<BodyResult<Returned>>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
-    stmOptions.warn(options);
-    return runStm(this.#core, this.#prefix, body, options ?? {});
+    return runStm(this.#core, this.#prefix, body, options);
   }
 
   watch(target: Target): Watch;
   watch<const Options extends WatchOptions>(target: Target, options: Options): Watch<WatchEmission<Options>>;
   watch(target: Target, options: WatchOptions = {}): Watch<unknown> {
-    watchOptions.warn(options);
-    return watchFeed(this.#core.watches, this.#prefix, target, options ?? {});
+    return watchFeed(this.#core.watches, this.#prefix, target, watchOptions.check(options) ?? {});
   }
 
-  view<IndexName extends string = never>(
+  async view<IndexName extends string = never>(
     targets: Target | readonly Target[],
     options: ViewOptions<IndexName> = {},
   ): Promise<View<IndexName>> {
-    viewOptions.warn(options);
-    return this.#core.views.open(this.#prefix, targets, options ?? {});
+    return await this.#core.views.open(this.#prefix, targets, viewOptions.check(options) ?? {});
   }
 
   async consume(target: Target, options: ConsumeOptions, body: ConsumeBody): Promise<void> {
-    consumeOptions.warn(options);
-    await new Consumer(this.#core, this, this.#prefix, target, options, body).run();
+    await new Consumer(this.#core, this, this.#prefix, target, consumeOptions.check(options), body).run();
   }
 
   feed<T>(open: (sink: FeedSink<T>) => FeedSource): Feed<T> {
     return feed(open);
   }
 
-  session(options: SessionOptions = {}): Promise<Session> {
-    sessionOptions.warn(options);
-    return openSession(this.#core, this, this.#prefix, options ?? {});
+  session(options?: SessionOptions): Promise<Session> {
+    return openSession(this.#core, this, this.#prefix, options);
   }
 
   space<Schema extends StandardSchemaV1>(prefix: Key, schema: Schema): Space<SchemaInput<Schema>, SchemaOutput<Schema>>;
@@ -289,9 +283,7 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
    * ```
    */
   async drain(options: DrainOptions = {}): Promise<void> {
-    const objection = drainOptions.objection(options);
-    if (objection !== undefined) throw invalidArgument(objection);
-    const { timeoutMs, signal } = options ?? {};
+    const { timeoutMs, signal } = drainOptions.check(options) ?? {};
     if (timeoutMs !== undefined && !(typeof timeoutMs === 'number' && timeoutMs > 0))
       throw invalidArgument(`timeoutMs must be a number above 0, not ${String(timeoutMs)}`);
     await this.#core.work.shutDown({ deadlineMs: timeoutMs, signal }, (names, aborted) => {

@@ -114,7 +114,7 @@ test.each<[unknown, string]>([
   [undefined, `connect needs an endpoint, not undefined (is an environment variable unset?): ${url}`],
   [5, 'connect needs an endpoint, not a number'],
   [{}, `connect needs endpoints: ${url}`],
-  [{ endpoint: 'a:1' }, `connect needs endpoints (connect has no option "endpoint": did you mean "endpoints"?): ${url}`],
+  [{ endpoint: 'a:1' }, 'connect has no option "endpoint": did you mean "endpoints"?'],
   [{ endpoints: undefined }, 'endpoints is undefined (is an environment variable unset?)'],
   [{ endpoints: [undefined] }, 'endpoints must be a string or a list of strings, not undefined'],
   [{ endpoints: 5 }, 'endpoints must be a string or a list of strings, not number'],

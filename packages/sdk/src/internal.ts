@@ -3,7 +3,7 @@
 export {
   describeError,
   FailureStreak,
-  KnownOptions,
+  handedOut,
   metricHeader,
   metricSample,
   nearest,
@@ -14,7 +14,9 @@ export {
   within,
 } from '@conclave/wire';
 export { decodeText, isLoopback, textEncodingOf, withoutPasswords } from '@conclave/wire/internal/text';
+export { connectOptions } from './call-options.ts';
 export { withCaller } from './errors/with-caller.ts';
+export { KnownOptions } from './known-options.ts';
 export { PolicyView } from './policy/policy-view.ts';
 export { notGenerator, resultOf, verdictOf } from './rx/body.ts';
 export { LiveValue } from './rx/live-value.ts';

@@ -2,7 +2,7 @@ import { type GrpcImplementation, loggingRuntime, systemRuntime, type Timer, typ
 import type { TlsProblem } from '@conclave/wire/certificates';
 import type { GrpcTransportOptions, TlsOptions } from '@conclave/wire/grpc-client';
 import { assertObservers } from './call/observers.ts';
-import { connectOptions, warnOfConnect } from './call-options.ts';
+import { checkNestedOptions, connectOptions } from './call-options.ts';
 import { Client, coreOf } from './client.ts';
 import { assertIdentity } from './client-context.ts';
 import { ConnectObserver } from './connect-observer.ts';
@@ -35,12 +35,12 @@ const clusterReplyMs = 100;
 
 /** Implements `connect`. Lives in its own file so that importing the package does not load the client. */
 export async function openClient(where: string | ConnectOptions | undefined, more: ConnectOptions | undefined): Promise<Client> {
-  const options = optionsOf(where, more ?? {});
+  const options = optionsOf(where, connectOptions.check(more) ?? {});
   const source = sourceOf(options);
-  warnOfConnect(options);
   const credentials = options.credentials ?? undefined;
   if (credentials !== undefined && typeof credentials !== 'object')
     throw invalidArgument(`credentials must be { username, password } or { token }, not a ${typeof credentials}`);
+  checkNestedOptions(options);
   if (credentials !== undefined && 'username' in credentials && credentials.username === '')
     throw invalidArgument('credentials.username is empty');
   // A numeric password would be encoded as an empty string.
@@ -108,7 +108,7 @@ export async function openClient(where: string | ConnectOptions | undefined, mor
 
 /** Merges the two arguments of `connect`. */
 function optionsOf(where: string | ConnectOptions | undefined, more: ConnectOptions): ConnectOptions {
-  if (typeof where === 'object' && where !== null) return where;
+  if (typeof where === 'object' && where !== null) return connectOptions.check(where);
   if (typeof where !== 'string') {
     const given = where === undefined ? 'undefined (is an environment variable unset?)' : `a ${typeof where}`;
     throw invalidArgument(`connect needs an endpoint, not ${given}: write connect('127.0.0.1:2379')`);
@@ -130,9 +130,8 @@ function sourceOf(options: ConnectOptions): Endpoints | SrvDiscovery {
     throw invalidArgument('endpoints and discovery cannot be combined: remove one of them');
   if (endpoints !== undefined) return parseEndpoints(endpoints, transport !== undefined);
   if (discovery === undefined || discovery === null) {
-    const isUnset = 'endpoints' in options;
-    const why = isUnset ? 'endpoints is undefined (is an environment variable unset?)' : connectOptions.objection(options);
-    throw invalidArgument(`connect needs endpoints${why === undefined ? '' : ` (${why})`}: write connect('127.0.0.1:2379')`);
+    const why = 'endpoints' in options ? ' (endpoints is undefined (is an environment variable unset?))' : '';
+    throw invalidArgument(`connect needs endpoints${why}: write connect('127.0.0.1:2379')`);
   }
   // A custom transport decides itself whether to use TLS.
   const isSecure = tls !== undefined ? true : transport !== undefined ? false : undefined;

@@ -11,6 +11,9 @@ import {
 } from '@opentelemetry/api';
 import type { CallReport, InterceptedCall, Middleware } from './call/middleware.ts';
 import { type StartSpan, spanStarters, type WorkSpan } from './client-context.ts';
+import { KnownOptions } from './known-options.ts';
+
+const spanOptions = new KnownOptions<SpanOptions>('spans', { propagate: true, tracer: true });
 
 export interface SpanOptions {
   /** Creates the spans. Default: the tracer for `@conclave/sdk` of the global tracer provider. */
@@ -41,7 +44,7 @@ export interface SpanOptions {
  * ```
  */
 export function spans(options: SpanOptions = {}): Middleware {
-  const { propagate = false } = options;
+  const { propagate = false } = spanOptions.check(options);
   // Looked up for each span: the provider may be registered after the client is created.
   const tracerNow = (): Tracer => options.tracer ?? trace.getTracer('@conclave/sdk');
   const middleware: Middleware = (call, next) => {

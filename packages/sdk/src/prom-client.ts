@@ -1,7 +1,10 @@
 import { sharedByCopies } from '@conclave/wire';
 import type { Counter, Gauge, Histogram, Registry } from 'prom-client';
 import { type Library, requireClients } from '#prometheus';
+import { KnownOptions } from './known-options.ts';
 import type { ClientGauges, Metrics } from './metrics/metrics.ts';
+
+const metricsOptions = new KnownOptions<PromMetricsOptions>('promMetrics', { register: true, client: true, lockLabel: true });
 
 export interface PromMetricsOptions {
   /** Registry for the metrics. Clients with the same registry share them. Default: the global registry of each installed package. */
@@ -62,6 +65,7 @@ export interface PromMetricsOptions {
  * ```
  */
 export function promMetrics(options: PromMetricsOptions = {}): Metrics {
+  metricsOptions.check(options);
   const { register, client = 'default', lockLabel = (name) => name.split('/', 1)[0] as string } = options;
   const library = libraries.find((one) => register instanceof one.Registry) ?? libraries[0];
   if (library === undefined) throw new Error('promMetrics needs a client of Prometheus: install @prometheus-io/client or prom-client');

@@ -1,6 +1,15 @@
-import { type Logger, type Runtime, silentLog, type Timer } from '@conclave/wire';
+import { KnownOptions, type Logger, type Runtime, silentLog, type Timer } from '@conclave/wire';
 import { Random } from './random.ts';
 import type { VirtualRuntime } from './virtual-runtime.ts';
+
+const knownOptions = new KnownOptions<MachineOptions>('Machine', {
+  name: true,
+  seed: true,
+  log: true,
+  clockRate: true,
+  quantumMs: true,
+  onTimer: true,
+});
 
 export interface MachineOptions {
   readonly name: string;
@@ -50,6 +59,7 @@ export class Machine {
   readonly #observers: MachineObserver[] = [];
 
   constructor(time: VirtualRuntime, options: MachineOptions) {
+    knownOptions.check(options);
     this.name = options.name;
     this.#time = time;
     this.#options = options;

@@ -1,6 +1,14 @@
 import { type Backend, type BackendView, type Changes, MemoryBackend, type Row, type ScanOptions, type Table } from '@conclave/server';
+import { KnownOptions } from '@conclave/wire';
 import type { Machine } from './machine.ts';
 import type { Random } from './random.ts';
+
+const knownOptions = new KnownOptions<SimulatedBackendOptions>('SimulatedBackend', {
+  commitMs: true,
+  fault: true,
+  onCommit: true,
+  random: true,
+});
 
 export interface SimulatedBackendOptions {
   readonly random: Random;
@@ -27,6 +35,7 @@ export class SimulatedBackend {
   #mount: Mount | undefined;
 
   constructor(machine: Machine, options: SimulatedBackendOptions) {
+    knownOptions.check(options);
     this.#machine = machine;
     this.#options = options;
   }

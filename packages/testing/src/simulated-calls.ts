@@ -1,6 +1,7 @@
 import {
   type CallOptions,
   type Connection,
+  KnownOptions,
   type Loopback,
   type LoopbackServer,
   loopback,
@@ -10,6 +11,8 @@ import {
 } from '@conclave/wire';
 import type { Machine } from './machine.ts';
 import type { VirtualRuntime } from './virtual-runtime.ts';
+
+const knownOptions = new KnownOptions<SimulatedCallsOptions>('SimulatedCalls', { delayMs: true, highWaterMark: true });
 
 export interface SimulatedCallsOptions {
   /**
@@ -40,6 +43,7 @@ export class SimulatedCalls {
   readonly #served = new Map<Machine, Routes>();
 
   constructor(time: VirtualRuntime, options: SimulatedCallsOptions = {}) {
+    knownOptions.check(options);
     this.#time = time;
     this.#options = options;
   }

@@ -1,8 +1,16 @@
 import type { Disk, DiskCallback, DiskFile } from '@conclave/server';
-import type { Runtime } from '@conclave/wire';
+import { KnownOptions, type Runtime } from '@conclave/wire';
 import { type CrashPolicy, randomCrash } from './crash-policy.ts';
 import { Random } from './random.ts';
 import { Folder, Inode } from './simulated-inode.ts';
+
+const knownOptions = new KnownOptions<SimulatedDiskOptions>('SimulatedDisk', {
+  fault: true,
+  ignoresSync: true,
+  latencyMs: true,
+  onOperation: true,
+  runtime: true,
+});
 
 /** An operation on the disk, for {@link SimulatedDiskOptions.fault} and {@link SimulatedDiskOptions.onOperation}. */
 export interface DiskOperation {
@@ -53,6 +61,7 @@ export class SimulatedDisk {
   #mount: Mount | undefined;
 
   constructor(options: SimulatedDiskOptions = {}) {
+    knownOptions.check(options);
     this.#options = options;
   }
 

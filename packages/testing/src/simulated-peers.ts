@@ -8,8 +8,17 @@ import {
   type PeerPacket,
   type Peers,
 } from '@conclave/server';
+import { KnownOptions } from '@conclave/wire';
 import type { Machine } from './machine.ts';
 import type { Random } from './random.ts';
+
+const knownOptions = new KnownOptions<SimulatedPeersOptions>('SimulatedPeers', {
+  link: true,
+  onArrival: true,
+  onSend: true,
+  quantumMs: true,
+  random: true,
+});
 
 /** State of the link from one machine to another. Each direction has its own. */
 export interface LinkState {
@@ -49,6 +58,7 @@ export class SimulatedPeers {
   readonly #sides = new Map<Machine, Endpoint>();
 
   constructor(options: SimulatedPeersOptions) {
+    knownOptions.check(options);
     this.#options = options;
   }
 

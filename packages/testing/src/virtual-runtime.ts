@@ -1,7 +1,10 @@
 import { setImmediate } from 'node:timers';
-import { type Logger, type Runtime, type Timer, warningLog } from '@conclave/wire';
+import { KnownOptions, type Logger, type Runtime, type Timer, warningLog } from '@conclave/wire';
 import { Random } from './random.ts';
 import { TimerQueue } from './timer-queue.ts';
+
+const runtimeOptions = new KnownOptions<VirtualRuntimeOptions>('VirtualRuntime', { seed: true, wall: true, log: true, sharesTurns: true });
+const runOptions = new KnownOptions<VirtualRunOptions>('a run of a VirtualRuntime', { deadlineMs: true });
 
 // Captured at load time, because tests may replace it.
 const nextTurn = setImmediate;
@@ -67,6 +70,7 @@ export class VirtualRuntime implements Runtime {
   readonly #sharesTurns: boolean;
 
   constructor(options: VirtualRuntimeOptions = {}) {
+    runtimeOptions.check(options);
     this.#random = new Random(options.seed ?? 1);
     this.#wallAtStart = options.wall ?? 946_684_800_000;
     this.log = options.log ?? warningLog(this);
@@ -141,7 +145,7 @@ export class VirtualRuntime implements Runtime {
    * the deadline passes, or when no timer is left that could make it true.
    */
   async runUntil(condition: () => boolean, options: VirtualRunOptions = {}): Promise<void> {
-    const allowed = options.deadlineMs ?? 60_000;
+    const allowed = runOptions.check(options).deadlineMs ?? 60_000;
     const deadline = this.#now + allowed;
     await this.#drive(() => {
       if (condition()) return true;

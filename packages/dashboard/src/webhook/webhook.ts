@@ -1,11 +1,13 @@
 import { type Leadership, lead } from '@conclave/recipes';
 import { type Diagnosis, type Operations, operations } from '@conclave/recipes/operations';
 import { type Client, isConclaveError, key, type Namespace, put } from '@conclave/sdk';
-import { Backoff, FailureStreak, pause, randomId, waitUntil } from '@conclave/sdk/internal';
+import { Backoff, FailureStreak, KnownOptions, pause, randomId, waitUntil } from '@conclave/sdk/internal';
 import { hasLookedFor } from '../last-findings.ts';
 import { changeMessage, gapMessage, type Message, titleOf } from './messages.ts';
 import { Receiver } from './receiver.ts';
 import { skippedMs, stateIn, stateKey, type WebhookState } from './state.ts';
+
+const webhookOptions = new KnownOptions<WebhookOptions>('startWebhook', { url: true, name: true, namespace: true });
 
 /** @hidden */
 export interface WebhookOptions {
@@ -50,7 +52,7 @@ const findingsMax = 200;
  */
 export async function startWebhook(client: Client, options: WebhookOptions): Promise<() => Promise<void>> {
   const { runtime } = client;
-  const receiver = new Receiver(runtime, options);
+  const receiver = new Receiver(runtime, webhookOptions.check(options));
   const store = options.namespace ? client.namespace(options.namespace) : client;
   const ops = operations(store, { client });
   const { revision } = await store.list(stateKey, { countOnly: true });

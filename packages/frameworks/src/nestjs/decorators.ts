@@ -2,7 +2,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Leadership, LeadOptions, Lock, LockName, LockOptions, ScheduleInterval, ScheduleOptions } from '@conclave/recipes';
 import { notGenerator, sharedByCopies } from '@conclave/sdk/internal';
 import { Inject } from '@nestjs/common';
-import { Conclave } from '../conclave.ts';
+import { Conclave, lockOptions } from '../conclave.ts';
 import { invalidArgument } from '../errors.ts';
 
 type Method = (...args: unknown[]) => unknown;
@@ -45,6 +45,7 @@ export function Locked(
   key: string | symbol,
   descriptor: TypedPropertyDescriptor<Async>,
 ) => void {
+  lockOptions.check(options);
   return (prototype, key, descriptor) => {
     const title = titleOf('Locked', prototype, key, descriptor);
     const method = descriptor.value as unknown as Method;

@@ -1,6 +1,7 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import type { FlagDefaults } from '@conclave/recipes';
 import type { Logger as ConclaveLogger } from '@conclave/sdk';
+import { KnownOptions } from '@conclave/sdk/internal';
 import {
   type ArgumentsHost,
   Catch,
@@ -21,6 +22,13 @@ import { dutiesOf } from './decorators.ts';
 import { followStart } from './follow-start.ts';
 import { checkMethods } from './idle-methods.ts';
 import { tokens } from './injection.ts';
+
+const asyncOptions = new KnownOptions<ConclaveAsyncOptions>('forRootAsync', {
+  imports: true,
+  inject: true,
+  useFactory: true,
+  discover: true,
+});
 
 /** Options of {@link ConclaveModule.forRootAsync}. */
 export interface ConclaveAsyncOptions {
@@ -61,7 +69,7 @@ export class ConclaveModule {
   }
 
   static forRootAsync(given: ConclaveAsyncOptions): DynamicModule {
-    const { imports = [], inject = [], useFactory, discover = [] } = given ?? {};
+    const { imports = [], inject = [], useFactory, discover = [] } = asyncOptions.check(given) ?? {};
     for (const [name, list] of Object.entries({ imports, discover }))
       if (!Array.isArray(list)) throw invalidArgument(`the option ${name} of forRootAsync must be a list`);
     if (typeof useFactory !== 'function') throw invalidArgument('forRootAsync needs useFactory, a function that returns the options');

@@ -1,6 +1,6 @@
 // Tests of the options and results in which config, flags, discover and register agree with the other recipes.
 import { config, discover, flags, register } from '@conclave/recipes';
-import { expect, onTestFinished, test, vi } from 'vitest';
+import { expect, test } from 'vitest';
 import { z } from 'zod';
 
 const schema = z.object({ limit: z.number() });
@@ -23,11 +23,8 @@ test.each<[string, () => Promise<unknown>]>([
     async () =>
       (await register(undefined, 'cart', { address: 'a:1', fixed: true, health: { check: () => true, interval: 5 } as never })).close(),
   ],
-])('a misspelt option is ignored with the warning: %s', async (message, call) => {
-  const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
-  onTestFinished(() => emitWarning.mockRestore());
-  await call();
-  expect(emitWarning).toHaveBeenCalledWith(expect.stringContaining(message), expect.objectContaining({ code: 'CONCLAVE_UNKNOWN_OPTION' }));
+])('a misspelt option is refused: %s', async (message, call) => {
+  await expect(call()).rejects.toMatchObject({ code: 'invalid-argument', message: expect.stringContaining(message) });
 });
 
 test('settings take a revision as digits, and as the result of a change', async () => {

@@ -143,21 +143,12 @@ test('campaign() and proclaim() accept numbers as values, and reject undefined a
   expect(await isTaken()).toBe(false);
 });
 
-test('a misspelt option causes one warning with the correct name', async () => {
-  const warnings: string[] = [];
-  const onWarning = ({ message }: Error): void => void warnings.push(message);
-  process.on('warning', onWarning);
-  for (let at = 0; at < 2; at++) await lock(client, mine, anything<undefined>({ ttl: 5, timeout: 1_000 }), async () => {});
-  await tryLock(client, mine, anything<undefined>({ timeoutMs: 5 }), async () => {});
-  await (await campaign(client, mine, anything({ val: 'x' }))).resign();
-  await leader(client, mine, anything({ timeout: 5 }));
-  await new Promise((resolve) => setImmediate(resolve));
-  process.off('warning', onWarning);
-  expect(warnings).toEqual([
-    expect.stringMatching(/^lock has no option "ttl": did you mean "ttlSeconds"/),
-    expect.stringMatching(/^lock has no option "timeout": did you mean "timeoutMs"/),
-    expect.stringMatching(/^tryLock has no option "timeoutMs"/),
-    expect.stringMatching(/^campaign has no option "val": did you mean "value"/),
-    expect.stringMatching(/^leader has no option "timeout": did you mean "timeoutMs"/),
-  ]);
+test('a misspelt option is refused with the correct name', async () => {
+  const body = async (): Promise<void> => {};
+  await expect(lock(client, mine, anything<undefined>({ ttl: 5, timeout: 1_000 }), body)).rejects.toThrow(
+    'lock has no option "ttl": did you mean "ttlSeconds"?; lock has no option "timeout": did you mean "timeoutMs"?',
+  );
+  await expect(tryLock(client, mine, anything<undefined>({ timeoutMs: 5 }), body)).rejects.toThrow('tryLock has no option "timeoutMs"');
+  await expect(campaign(client, mine, anything({ val: 'x' }))).rejects.toThrow('campaign has no option "val": did you mean "value"');
+  await expect(leader(client, mine, anything({ timeout: 5 }))).rejects.toThrow('leader has no option "timeout": did you mean "timeoutMs"');
 });

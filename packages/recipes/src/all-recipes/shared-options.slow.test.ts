@@ -16,7 +16,6 @@ import {
 import { type Client, connect, type StandardSchemaV1 } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
 import { cluster } from '@conclave/testing';
-import { captureWarnings, eventually } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 
 let server: ConclaveServer;
@@ -143,11 +142,7 @@ type Option = keyof typeof ranges;
 
 describe.each(Object.entries(functions))('%s', (_, [options, call]) => {
   test.each(options)('takes the shared range of %s, and null', async (option) => {
-    using warnings = captureWarnings();
     for (const value of [...ranges[option].accepted, null]) await call(freshName(), { [option]: value });
-    // Node emits a warning in the next tick.
-    await new Promise(setImmediate);
-    expect(warnings.codes()).not.toContain('CONCLAVE_UNKNOWN_OPTION');
   });
 
   test.each(options)('refuses a bad %s with the shared words', async (option) => {
@@ -155,13 +150,13 @@ describe.each(Object.entries(functions))('%s', (_, [options, call]) => {
     await expect(call(freshName(), { [option]: refused })).rejects.toMatchObject({ code: 'invalid-argument', message });
   });
 
-  test('warns about a misspelt option, and goes on', async () => {
-    using warnings = captureWarnings();
-    // Each name is warned about only once in a process.
-    const misspelt = `signal${++names}`;
-    await call(freshName(), { [misspelt]: true });
-    const { message } = await eventually('the warning', () => warnings.all.find(({ code }) => code === 'CONCLAVE_UNKNOWN_OPTION'));
-    expect(message).toContain(`has no option "${misspelt}": did you mean "signal"?`);
+  test('refuses a misspelt option', async () => {
+    const message = expect.stringContaining('has no option "singal": did you mean "signal"?');
+    await expect(call(freshName(), { singal: true })).rejects.toMatchObject({ code: 'invalid-argument', message });
+  });
+
+  test('accepts an unknown field that is undefined', async () => {
+    await call(freshName(), { singal: undefined });
   });
 });
 

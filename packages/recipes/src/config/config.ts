@@ -33,9 +33,8 @@ export interface ConfigSetOptions extends ConfigWriteOptions {
   readonly ifRevision?: RevisionLike | undefined;
 }
 
-// A change rejects unknown options, because a misspelt `ifRevision` would overwrite the change of someone else.
-const setTable = new OptionTable<ConfigSetOptions>('set', { layer: anything, ...authorshipRules, ifRevision: aRevision }, 'reject');
-const rollBackTable = new OptionTable<ConfigWriteOptions>('rollBack', { layer: anything, ...authorshipRules }, 'reject');
+const setTable = new OptionTable<ConfigSetOptions>('set', { layer: anything, ...authorshipRules, ifRevision: aRevision });
+const rollBackTable = new OptionTable<ConfigWriteOptions>('rollBack', { layer: anything, ...authorshipRules });
 
 interface Change extends Authorship {
   readonly layer: StoredLayer;

@@ -17,10 +17,10 @@ export interface Changed {
   readonly revision: string;
 }
 
-/** Checks the options of an operation that waits for the store. Adds the rules of `CallOptions`, and rejects unknown names. */
+/** Checks the options of an operation that waits for the store. Adds the rules of `CallOptions`. */
 export class OperationTable<Options extends CallOptions> extends OptionTable<Options> {
   constructor(functionName: string, rules: Rules<Omit<Options, keyof CallOptions>>) {
-    super(functionName, { ...rules, ...callRules } as Rules<Options>, 'reject');
+    super(functionName, { ...rules, ...callRules } as Rules<Options>);
   }
 
   /** Returns the options with `timeoutMs` renamed to `deadlineMs`, as the SDK expects it. */

@@ -127,23 +127,20 @@ export type Rules<Options> = { readonly [Name in keyof Options]-?: Rule };
 /** Checks the options of one function. */
 export class OptionTable<Options extends object> {
   readonly #functionName: string;
-  readonly #known: KnownOptions<Options>;
+  readonly #known: KnownOptions<object>;
   readonly #rules: readonly (readonly [name: string, rule: Rule])[];
-  readonly #unknown: 'warn' | 'reject';
   #namePrefix = '';
 
-  /** @param unknown - Recipes warn about unknown options. Operations reject them, because a misspelt filter would widen a change. */
-  constructor(functionName: string, rules: Rules<Options>, unknown: 'warn' | 'reject' = 'warn') {
+  constructor(functionName: string, rules: Rules<Options>) {
     this.#functionName = functionName;
     this.#rules = Object.entries(rules);
     const names = Object.fromEntries(this.#rules.map(([name]) => [name, true]));
-    this.#known = new KnownOptions(functionName, names as { readonly [Name in keyof Options]-?: true });
-    this.#unknown = unknown;
+    this.#known = new KnownOptions<object>(functionName, names);
   }
 
   /** Creates the table of an option that has options of its own. Errors name them like `health.intervalMs`. */
-  static nested<Options extends object>(option: string, rules: Rules<Options>, unknown?: 'warn' | 'reject'): OptionTable<Options> {
-    const table = new OptionTable(option, rules, unknown);
+  static nested<Options extends object>(option: string, rules: Rules<Options>): OptionTable<Options> {
+    const table = new OptionTable(option, rules);
     table.#namePrefix = `${option}.`;
     return table;
   }
@@ -154,10 +151,9 @@ export class OptionTable<Options extends object> {
    * @throws ConclaveError `invalid-argument`
    */
   check(given: Options | undefined): Options {
-    const options = given ?? ({} as Options);
-    if (typeof options !== 'object')
-      throw invalidArgument(`the options of ${this.#functionName} must be an object, not ${describe(options)}`);
-    this.#checkNames(options);
+    if (typeof (given ?? {}) !== 'object')
+      throw invalidArgument(`the options of ${this.#functionName} must be an object, not ${describe(given)}`);
+    const options = this.#known.check(given) ?? ({} as Options);
     const values = options as Record<string, unknown>;
     let copy: Record<string, unknown> | undefined;
     for (const [name, rule] of this.#rules) {
@@ -176,12 +172,6 @@ export class OptionTable<Options extends object> {
   /** Also copies known options that are inherited. Kept out of `check`, where its closure would allocate memory in every call. */
   #copyOf(values: Record<string, unknown>): Record<string, unknown> {
     return { ...values, ...Object.fromEntries(this.#rules.map(([name]) => [name, values[name]])) };
-  }
-
-  #checkNames(options: Options): void {
-    const objection = this.#unknown === 'reject' ? this.#known.objection(options) : undefined;
-    if (objection !== undefined) throw invalidArgument(objection);
-    this.#known.warn(options);
   }
 }
 

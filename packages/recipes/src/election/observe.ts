@@ -34,9 +34,7 @@ export async function leader(
   name: string,
   options?: RequestOptions & Pick<StartOptions, 'timeoutMs'>,
 ): Promise<Leader | undefined> {
-  // Version 0.2.0 only warned about a value in place of the options, so such a value counts as an unknown option.
-  const given = options === undefined || typeof options === 'object' ? options : { [String(options)]: true };
-  const { deadlineMs, signal } = requestOf(leaderOptions.check(given));
+  const { deadlineMs, signal } = requestOf(leaderOptions.check(options));
   const election = checkTarget({ client, kind: electionKind, name });
   try {
     const { kvs } = await client.list(prefix(`${election.name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, limit: 1 });

@@ -50,10 +50,9 @@ export interface FlagPreview {
   readonly values?: { readonly old: JsonValue; readonly next: JsonValue };
 }
 
-// A change rejects unknown options, because a misspelt `preview` or `ifRevision` would write what the caller did not mean to.
-const writeTable = new OptionTable<FlagWriteOptions>('a change of a flag', editRules, 'reject');
-const rollBackTable = new OptionTable<FlagRollBackOptions>('rollBack', { ...editRules, to: aRevision }, 'reject');
-const importTable = new OptionTable<Authorship & FlagImportOptions>('import', importRules, 'reject');
+const writeTable = new OptionTable<FlagWriteOptions>('a change of a flag', editRules);
+const rollBackTable = new OptionTable<FlagRollBackOptions>('rollBack', { ...editRules, to: aRevision });
+const importTable = new OptionTable<Authorship & FlagImportOptions>('import', importRules);
 
 interface FlagsInit extends FlagEditorInit {
   readonly declaration: Declaration;

@@ -1,7 +1,7 @@
 import { type ScheduleInterval, type ScheduleOptions, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { cluster } from '@conclave/testing';
-import { captureWarnings, eventually } from '@conclave/testkit';
+import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { describe, expect, test } from 'vitest';
 
@@ -173,10 +173,8 @@ describe('without a store', () => {
     await expect(open(sevenMinutes, { timezone: 'Europe/Berlin' })).rejects.toThrow('remove the option "timezone"');
   });
 
-  test('warns of an option inside the interval', async () => {
-    using warnings = captureWarnings();
-    await (await open({ ...sevenMinutes, missed: 'all' })).close();
-    await eventually('the warning', () => warnings.all.some(({ message }) => message.includes('"missed"')));
+  test('refuses an option inside the interval', async () => {
+    await expect(open({ ...sevenMinutes, missed: 'all' })).rejects.toThrow('has no option "missed"');
   });
 });
 

@@ -29,6 +29,12 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: any
 /** Records of the schedules that are open, by the signal `closed`, which all namespaces of a client share. */
 const openRecords = sharedByCopies('open-schedules', new WeakMap<object, Set<string>>());
 
+/** Recognises what `close` gets as a listener: anything but a plain object that has `abort`, or only booleans and numbers. */
+function isEvent(given: ScheduleCloseOptions | undefined): boolean {
+  if (Object.getPrototypeOf(Object(given)) !== Object.prototype) return true;
+  return given?.abort === undefined && Object.values(given ?? {}).some((value) => ['string', 'object', 'function'].includes(typeof value));
+}
+
 /**
  * Runs `body` at the times of a cron pattern or an interval, once in the whole fleet. Every process calls `schedule`, and one of them
  * runs the body. If that process stops in the middle, the next one runs the body again with a higher token, up to `maxAttempts`. If the
@@ -210,8 +216,7 @@ export class Schedule implements AsyncDisposable {
    */
   async close(options?: ScheduleCloseOptions): Promise<void> {
     const { lifetime, stopping, isCalledByBody } = this.#job;
-    // Callers pass `close` as a listener, so other arguments are ignored.
-    if (Object.getPrototypeOf(Object(options)) === Object.prototype) closeOptions.check(options);
+    if (!isEvent(options)) closeOptions.check(options);
     const closed = lifetime.close();
     if (options?.abort === true) stopping.abort(recipeError('cancelled', `the schedule "${this.name}" was closed`));
     if (!isCalledByBody) await closed;

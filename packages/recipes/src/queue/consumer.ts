@@ -9,7 +9,7 @@ import {
   type Namespace,
   type RequestOptions,
 } from '@conclave/sdk';
-import { describeError, type LiveValue, Overdue, resultOf, waitUntil, withoutPasswords } from '@conclave/sdk/internal';
+import { describeError, handedOut, type LiveValue, Overdue, resultOf, waitUntil, withoutPasswords } from '@conclave/sdk/internal';
 import { Attempt } from '../core/attempt.ts';
 import { recipeError } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
@@ -323,7 +323,7 @@ export class Consumer {
       timeLimitMs,
       onTimeLimit,
     });
-    const item = {
+    const item = handedOut({
       id,
       value,
       priority,
@@ -335,7 +335,7 @@ export class Consumer {
         lease.remaining();
         return attempt.signal;
       },
-    };
+    });
     const run = async (): Promise<unknown> => resultOf(await this.#body(item), () => [lost, closedSignalOf(client)]);
     const failure = await inSpan(this.#spans, 'queue item', { 'conclave.name': name }, run).then(
       () => undefined,

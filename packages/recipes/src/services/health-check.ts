@@ -1,5 +1,5 @@
 import type { Namespace } from '@conclave/sdk';
-import { pause } from '@conclave/sdk/internal';
+import { handedOut, pause } from '@conclave/sdk/internal';
 import { invalidArgument } from '../core/errors.ts';
 import { failureWithin } from '../core/failure-reason.ts';
 import { type BoundCheck, type CheckSettings, type HealthTiming, toCheckSettings } from '../core/health-checker.ts';
@@ -73,7 +73,7 @@ export async function lastingFailure(
   const subject = `the health check of the instance at ${withoutLogin(address)}`;
   for (let attempt = 1; !signal.aborted; attempt++) {
     const limits = { subject, timeLimitMs: Math.max(1, Math.min(timeLimitMs, leftMs())), signal };
-    const failure = await failureWithin(client, (own) => callCheck(check, { address, signal: own }), limits);
+    const failure = await failureWithin(client, (own) => callCheck(check, handedOut({ address, signal: own })), limits);
     if (failure === null || attempt >= failureThreshold || leftMs() <= pauseMs) return failure;
     await pause(client, pauseMs, signal);
   }

@@ -1,4 +1,5 @@
 import type { JsonValue } from '@conclave/sdk';
+import { handedOut } from '@conclave/sdk/internal';
 import type { Instance, InstanceState } from './instance.ts';
 
 /**
@@ -71,3 +72,5 @@ export class CalledInstance extends Chosen implements Called {
     this.signal = signal;
   }
 }
+
+handedOut(CalledInstance.prototype);

@@ -18,7 +18,7 @@ import type { ServiceLayout } from './layout.ts';
 import { describeHealth, type InstanceDetails, type ServiceIssue } from './records.ts';
 
 /** Rejects unknown names, because the update would not do what it was called for. */
-const changesTable = new OptionTable<Partial<InstanceValues>>('update', valueRules, 'reject');
+const changesTable = new OptionTable<Partial<InstanceValues>>('update', valueRules);
 const updateTable = new OptionTable<CallOptions>('update', callRules);
 /** Time limit for announcing that the instance is draining. A process that shuts down has little time. */
 const drainDeadlineMs = 2_000;

@@ -38,19 +38,15 @@ const isTexts = (value: unknown): boolean => [value].flat().every((one) => typeo
 const aShare = rule('a number from 0 to 1, such as 0.05 for 5 %', (value) => typeof value === 'number' && value >= 0 && value <= 1);
 
 /** Rejects unknown names, because a misspelt one would select every instance. */
-const filterTable = OptionTable.nested<InstanceFilter>(
-  'select',
-  {
-    tags: notNull(rule('text or a list of texts', isTexts)),
-    version: notNull(
-      rule(
-        'text or a list of texts that is not empty (use a function for a range of versions)',
-        (value) => isTexts(value) && [value].flat().length > 0,
-      ),
+const filterTable = OptionTable.nested<InstanceFilter>('select', {
+  tags: notNull(rule('text or a list of texts', isTexts)),
+  version: notNull(
+    rule(
+      'text or a list of texts that is not empty (use a function for a range of versions)',
+      (value) => isTexts(value) && [value].flat().length > 0,
     ),
-  },
-  'reject',
-);
+  ),
+});
 
 /** Also throws for an invalid field of a filter. */
 export const aSelector: Rule = rule("a function, or an object such as { tags: ['gpu'] } or { version: '1.4.2' }", (value) => {

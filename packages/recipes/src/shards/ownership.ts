@@ -1,6 +1,6 @@
 import { setMaxListeners } from 'node:events';
 import type { Comparison, ConclaveError, Lease, Namespace } from '@conclave/sdk';
-import { Backoff, describeError, Overdue, pause, resultOf, waitUntil } from '@conclave/sdk/internal';
+import { Backoff, describeError, handedOut, Overdue, pause, resultOf, waitUntil } from '@conclave/sdk/internal';
 import { recipeError } from '../core/errors.ts';
 import type { ShardIssues } from './issues.ts';
 
@@ -127,18 +127,20 @@ export class Ownership {
     const isHeld = (): boolean => this.isHeld;
     const { body } = this.#host;
     try {
-      const returned = await body({
-        item: this.item,
-        token: this.token,
-        guard: this.guard,
-        get signal() {
-          isHeld();
-          return signal;
-        },
-        get isHeld() {
-          return isHeld();
-        },
-      });
+      const returned = await body(
+        handedOut({
+          item: this.item,
+          token: this.token,
+          guard: this.guard,
+          get signal() {
+            isHeld();
+            return signal;
+          },
+          get isHeld() {
+            return isHeld();
+          },
+        }),
+      );
       await resultOf(returned, () => [this.#lost.signal]);
       if (this.isHeld && !signal.aborted)
         this.#report('returned before its signal aborted, and is called again: let it wait for the signal');

@@ -1,6 +1,6 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
 import { type BodyResult, type Comparison, ConclaveError, isConclaveError, type Outcome, retry, type WorkSpan } from '@conclave/sdk';
-import { onAbort, resultOf, warnIfStuck, withCaller } from '@conclave/sdk/internal';
+import { handedOut, onAbort, resultOf, warnIfStuck, withCaller } from '@conclave/sdk/internal';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { afterBodyBegan, recipeError } from '../core/errors.ts';
 import { toGuard } from '../core/guard.ts';
@@ -456,3 +456,5 @@ export class Held implements AsyncDisposable {
 function release(waiter: Waiter, isLost = false): Promise<boolean> {
   return waiter.ownsLease ? releaseOwned(waiter, isLost) : releaseShared(waiter);
 }
+
+handedOut(Held.prototype);

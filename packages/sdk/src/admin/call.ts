@@ -1,9 +1,9 @@
 import type { Init, MethodDescriptor } from '@conclave/protocol';
-import { KnownOptions } from '@conclave/wire';
 import { type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
+import { requestOptions } from '../known-options.ts';
 import { assertText } from '../kv/text.ts';
 
 /** Describes a read, which is retried until it succeeds or times out. */
@@ -28,16 +28,7 @@ export function change<I, O, R>(
 /** Result of changes that return nothing. */
 export function nothing(): void {}
 
-/** Options of all administrative calls. Each call ignores the ones it does not use. */
-const options = new KnownOptions<RequestOptions & { readonly serializable?: unknown; readonly revision?: unknown }>(
-  'an administrative call',
-  {
-    deadlineMs: true,
-    signal: true,
-    serializable: true,
-    revision: true,
-  },
-);
+const adminOptions = requestOptions('an administrative call');
 
 /** Fields that must be strings. The encoder would write a number as empty, for example a numeric password. */
 const textFields: ReadonlySet<string> = new Set(['name', 'password', 'role', 'user', 'version']);
@@ -48,11 +39,11 @@ export function request<I extends object, O, R>(
   message: I,
   given: RequestOptions | undefined,
 ): Promise<R> {
-  options.warn(given);
   return settledLater((resolve, reject) => {
+    const options = adminOptions.check(given);
     for (const [name, value] of Object.entries(message)) if (textFields.has(name)) assertText(value, name);
     if ('peerUrls' in message && !(Array.isArray(message.peerUrls) && message.peerUrls.every((url) => typeof url === 'string')))
       throw invalidArgument("peerUrls must be a list of URLs, such as ['https://m4:2380']");
-    engine.start(remote, message, undefined, given, resolve, reject);
+    engine.start(remote, message, undefined, options, resolve, reject);
   });
 }

@@ -2,9 +2,12 @@ import { Cluster } from '@conclave/protocol';
 import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
+import { KnownOptions } from '../known-options.ts';
 import type { Integer } from '../kv/text.ts';
 import { change, read, request } from './call.ts';
 import { type Member, toMember, toMemberId, toMembers } from './member.ts';
+
+const membersOptions = new KnownOptions<MembersOptions>('cluster.members', { deadlineMs: true, signal: true, serializable: true });
 
 export interface MembersOptions extends RequestOptions {
   /**
@@ -43,8 +46,9 @@ export class ClusterClient {
    * for (const { name, clientUrls, isLearner } of await client.cluster.members()) console.log(name, clientUrls, isLearner);
    * ```
    */
-  members(options?: MembersOptions): Promise<readonly Member[]> {
-    return request(this.#engine, membersProcedure, { linearizable: options?.serializable !== true }, options);
+  async members(options?: MembersOptions): Promise<readonly Member[]> {
+    const { serializable, deadlineMs, signal } = membersOptions.check(options) ?? {};
+    return await request(this.#engine, membersProcedure, { linearizable: serializable !== true }, { deadlineMs, signal });
   }
 
   /**

@@ -4,10 +4,15 @@ import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
+import { KnownOptions, requestOptions } from '../known-options.ts';
 import { type Integer, toCounter } from '../kv/text.ts';
 import { waitUntil } from '../timing/wait-until.ts';
 import { change, nothing, read, request } from './call.ts';
 import { type SnapshotOptions, snapshotOf } from './snapshot.ts';
+
+const inspectOptions = requestOptions('inspect');
+const hashKvOptions = new KnownOptions<HashKvOptions>('hashKv', { deadlineMs: true, signal: true, revision: true });
+const snapshotOptions = new KnownOptions<SnapshotOptions>('snapshot', { deadlineMs: true, signal: true, onProgress: true });
 
 /** Status reported by a member. */
 export interface MemberStatus {
@@ -90,6 +95,7 @@ export class MemberMaintenance {
    * ```
    */
   async inspect(options: RequestOptions = {}): Promise<MemberInspection> {
+    inspectOptions.check(options);
     const engine = this.#client;
     const address = this.#address;
     const { runtime, sockets } = engine;
@@ -157,8 +163,9 @@ export class MemberMaintenance {
    * ```
    */
   async hashKv(options?: HashKvOptions): Promise<KvHash> {
-    const revision = options?.revision === undefined ? 0 : toCounter(options.revision, 'revision');
-    const hashed = await request(this.#engine(), hashKvProcedure, { revision }, options);
+    const { revision: given = 0, deadlineMs, signal } = hashKvOptions.check(options) ?? {};
+    const revision = toCounter(given, 'revision');
+    const hashed = await request(this.#engine(), hashKvProcedure, { revision }, { deadlineMs, signal });
     return revision > 0 && hashed.hashRevision === undefined ? withJsonForm({ ...hashed, hashRevision: BigInt(revision) }) : hashed;
   }
 
@@ -181,7 +188,8 @@ export class MemberMaintenance {
    * ```
    */
   snapshot(options: SnapshotOptions = {}): AsyncIterable<Uint8Array> {
-    return { [Symbol.asyncIterator]: () => snapshotOf(this.#engine(), options ?? {}) };
+    const checked = snapshotOptions.check(options) ?? {};
+    return { [Symbol.asyncIterator]: () => snapshotOf(this.#engine(), checked) };
   }
 
   #engine(): Engine {

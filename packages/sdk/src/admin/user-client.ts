@@ -2,10 +2,16 @@ import { Auth } from '@conclave/protocol';
 import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
+import { KnownOptions } from '../known-options.ts';
 import { change, nothing, read, request } from './call.ts';
 
 /** How a user authenticates: with a password, or only with a client certificate that contains its name. */
 export type Credential = { readonly password: string } | { readonly noPassword: true };
+
+const credentialFields = new KnownOptions<{ readonly password?: string; readonly noPassword?: boolean }>('users.add', {
+  password: true,
+  noPassword: true,
+});
 
 export interface User {
   readonly name: string;
@@ -34,8 +40,8 @@ export class UserClient {
    */
   async add(name: string, credential: Credential, options?: RequestOptions): Promise<void> {
     const { password, noPassword }: { readonly password?: string; readonly noPassword?: boolean } = credential ?? {};
-    // Without this check, a misspelt option would create a user without a password.
     if (password === undefined && noPassword !== true) throw invalidArgument('a user needs a password, or noPassword: true');
+    credentialFields.check(credential);
     const known = password === undefined ? { options: { noPassword: true } } : { password };
     await request(this.#engine, addProcedure, { name, ...known }, options);
   }

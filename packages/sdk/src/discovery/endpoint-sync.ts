@@ -5,9 +5,12 @@ import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
+import { requestOptions } from '../known-options.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { parseEndpoints } from './parse-endpoints.ts';
 import type { SrvDiscovery } from './srv-discovery.ts';
+
+const syncOptions = requestOptions('sync');
 
 export interface SyncOptions {
   /** Interval between updates of the endpoints, in milliseconds; at least 1000. The first follows the connect. */
@@ -40,6 +43,7 @@ export class EndpointSync {
 
   /** Updates the endpoints once. Returns their addresses. */
   async sync(options?: RequestOptions): Promise<readonly string[]> {
+    syncOptions.check(options);
     if (this.#discovery !== undefined) {
       const { runtime } = this.#engine;
       const timeoutMs = this.#engine.deadlineOf(options?.deadlineMs) - runtime.monotonic();

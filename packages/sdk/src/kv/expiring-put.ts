@@ -1,15 +1,28 @@
 // Writes of keys that expire. Nothing renews their leases.
-import { KnownOptions } from '@conclave/wire';
+
 import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
+import { KnownOptions } from '../known-options.ts';
 import type { ExpiryLeases } from '../lease/expiry-leases.ts';
 import type { Lease } from '../lease/lease.ts';
 import type { Namespace } from '../namespace.ts';
 import { PolicyView } from '../policy/policy-view.ts';
 import { pause, waitUntil } from '../timing/wait-until.ts';
 import { key as keyOf } from './comparison.ts';
-import { type ExpiryOptions, get, type HeldLease, hasLease, hasTtl, type PutOptions, put, type WriteOptions } from './operation.ts';
+import {
+  type ExpiryOptions,
+  get,
+  type HeldLease,
+  hasLease,
+  hasTtl,
+  notLease,
+  type PutOptions,
+  put,
+  putOptions,
+  ttlBesideLease,
+  type WriteOptions,
+} from './operation.ts';
 import type { PutResult } from './result.ts';
 import { assertTtl, copyOfBytes, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
 
@@ -50,12 +63,10 @@ export async function putIfAbsent(
   value: Value,
   options?: PutIfAbsentOptions,
 ): Promise<boolean> {
+  const given = putIfAbsentOptions.check(notLease(options)) ?? {};
   if (client instanceof PolicyView)
-    return await client.write(options, putIfAbsent.bind(undefined, client.plain, copyOfBytes(key), copyOfBytes(value)));
+    return await client.write(putIfAbsentOptions, given, putIfAbsent.bind(undefined, client.plain, copyOfBytes(key), copyOfBytes(value)));
   if (typeof client?.txn !== 'function') throw invalidArgument(`putIfAbsent needs a client or a namespace first, not ${typeOf(client)}`);
-  const given = options ?? {};
-  const objection = putIfAbsentOptions.objection(given);
-  if (objection !== undefined) throw invalidArgument(objection);
   const keyBytes = toBytes(copyOfBytes(key), 'a key');
   const valueBytes = toValueBytes(copyOfBytes(value), key);
   const rest = restOf(client, given);
@@ -66,8 +77,7 @@ export async function putIfAbsent(
       .then(put(keyBytes, valueBytes, { lease }));
   if (!hasTtl(given)) return (await putUnder(given.lease ?? undefined).commit(rest())).succeeded;
   assertTtl(given.ttlSeconds);
-  if (hasLease(given))
-    throw invalidArgument('ttlSeconds gives the key a new lease, so it cannot be combined with lease: remove one of them');
+  if (hasLease(given)) throw ttlBesideLease();
   // Most attempts during a cooldown are refused. This read spares each of them a grant and a revocation.
   if ((await client.list(keyBytes, { countOnly: true, ...rest() })).count > 0) return false;
   // The lease is never shared, because the call knows its own write by it.
@@ -114,6 +124,7 @@ export async function putExpiring(
   { key, value, namespace, leases }: ExpiringPut,
   options: PutOptions & WriteOptions & { readonly ttlSeconds: number },
 ): Promise<PutResult> {
+  putOptions.check(notLease(options));
   assertTtl(options.ttlSeconds);
   const { ttlSeconds, ...others } = options;
   const ownKey = copyOfBytes(key);

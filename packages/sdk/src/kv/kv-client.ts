@@ -3,6 +3,7 @@ import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
+import { KnownOptions } from '../known-options.ts';
 import { noteNamedLease } from '../lease/named-leases.ts';
 import type { KeyPrefix, Target } from './key-range.ts';
 import type { KeyValue } from './key-value.ts';
@@ -30,6 +31,8 @@ import {
 import { type Integer, isBytes, type Key, toCounter, typeOf, type Value } from './text.ts';
 import { sendOnce, type TxnSource } from './txn.ts';
 import { failAsMismatch } from './txn-result.ts';
+
+const compactOptions = new KnownOptions<CompactOptions & RequestOptions>('compact', { deadlineMs: true, signal: true, physical: true });
 
 /** Sends single requests on keys, for one namespace. */
 export class KvClient {
@@ -76,7 +79,7 @@ export class KvClient {
 
   compact(revision: Integer, options: (CompactOptions & RequestOptions) | undefined): Promise<void> {
     return settledLater((resolve, reject) => {
-      const request = { revision: toCounter(revision, 'revision'), physical: options?.physical };
+      const request = { revision: toCounter(revision, 'revision'), physical: compactOptions.check(options)?.physical };
       this.#engine.start(compactProcedure, request, undefined, options, resolve, reject);
     });
   }

@@ -6,9 +6,9 @@ import {
   RangeRequest_SortOrder as SortOrder,
   RangeRequest_SortTarget as SortTarget,
 } from '@conclave/protocol';
-import { KnownOptions } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
+import { KnownOptions } from '../known-options.ts';
 import type { KeyPrefix, Target } from './key-range.ts';
 import { type Integer, type Key, noBytes, toCounter, toId, toValueBytes, typeOf, type Value } from './text.ts';
 
@@ -174,7 +174,7 @@ const request = { deadlineMs: true, signal: true } as const;
 const getNames = { ...request, revision: true, serializable: true } as const;
 
 /** Options of single calls and of operations in transactions. */
-const putOptions = new KnownOptions<PutOptions & WriteOptions & ExpiryOptions>('put', {
+export const putOptions: KnownOptions<PutOptions & WriteOptions & ExpiryOptions> = new KnownOptions('put', {
   ...request,
   once: true,
   ttlSeconds: true,
@@ -183,15 +183,8 @@ const putOptions = new KnownOptions<PutOptions & WriteOptions & ExpiryOptions>('
   ignoreValue: true,
   ignoreLease: true,
 });
-/** Warns of `ttlSeconds` beside a lease. Programs of 0.5.0 may pass the options of their grant on, so it is no error. */
-const leasedPutOptions = new KnownOptions<PutOptions>('put with a lease', {
-  lease: true,
-  prevKv: true,
-  ignoreValue: true,
-  ignoreLease: true,
-});
-const getOptions = new KnownOptions<GetOptions & RequestOptions>('get', getNames);
-const listOptions = new KnownOptions<ListOptions & RequestOptions>('list', {
+export const getOptions: KnownOptions<GetOptions & RequestOptions> = new KnownOptions('get', getNames);
+export const listOptions: KnownOptions<ListOptions & RequestOptions> = new KnownOptions('list', {
   ...getNames,
   limit: true,
   sort: true,
@@ -202,13 +195,18 @@ const listOptions = new KnownOptions<ListOptions & RequestOptions>('list', {
   minCreateRevision: true,
   maxCreateRevision: true,
 });
-const deleteOptions = new KnownOptions<DeleteOptions & WriteOptions>('delete', { ...request, once: true, prevKv: true });
+const sortOptions = new KnownOptions<Sort>('sort', { by: true, order: true });
+export const deleteOptions: KnownOptions<DeleteOptions & WriteOptions> = new KnownOptions('delete', {
+  ...request,
+  once: true,
+  prevKv: true,
+});
 
 export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options: PutOptions | undefined): Init<PutRequest> {
   if (options === undefined || options === null) return { key: prefix.key(key), value: toValueBytes(value, key) };
-  putOptions.warn(options);
-  if (hasTtl(options as ExpiryOptions) && hasLease(options)) leasedPutOptions.warn({ ttlSeconds: true });
-  else if (hasTtl(options as ExpiryOptions))
+  putOptions.check(options);
+  if (hasTtl(options as ExpiryOptions) && hasLease(options)) throw ttlBesideLease();
+  if (hasTtl(options as ExpiryOptions))
     throw invalidArgument(
       'a put in a transaction cannot have ttlSeconds: pass it a lease from client.lease.grant({ ttlSeconds, keepAlive: false })',
     );
@@ -221,6 +219,17 @@ export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options:
     ignoreValue: options.ignoreValue,
     ignoreLease: options.ignoreLease,
   };
+}
+
+/** Refuses a lease in place of the options of a put. Taken for its `signal`, it would leave the key for good. */
+export function notLease<Options extends ExpiryOptions | undefined>(options: Options): Options {
+  if (typeof Object(options).assertHeld === 'function' && hasTtl(options))
+    throw invalidArgument('a lease is no options object: write { lease }');
+  return options;
+}
+
+export function ttlBesideLease(): Error {
+  return invalidArgument('ttlSeconds gives the key a new lease, so it cannot be combined with lease or ignoreLease: remove one of them');
 }
 
 export function hasTtl<Options extends ExpiryOptions>(options: Options | undefined): options is Options & { readonly ttlSeconds: number } {
@@ -240,14 +249,14 @@ export function refuseOnce(options: object | undefined): void {
 
 export function toGetRequest(prefix: KeyPrefix, key: Key, options: GetOptions | undefined): Init<RangeRequest> {
   if (options === undefined || options === null) return { key: prefix.key(key) };
-  getOptions.warn(options);
-  return { key: prefix.key(key), revision: optionalCounter(options.revision, 'revision'), serializable: options.serializable };
+  const { revision, serializable } = getOptions.check(options);
+  return { key: prefix.key(key), revision: optionalCounter(revision, 'revision'), serializable };
 }
 
-export function toListRequest(prefix: KeyPrefix, target: Target, options: ListOptions | undefined): Init<RangeRequest> {
+export function toListRequest(prefix: KeyPrefix, target: Target, given: ListOptions | undefined): Init<RangeRequest> {
   const { key, rangeEnd } = prefix.range(target);
+  const options = listOptions.check(given);
   if (options === undefined || options === null) return { key, rangeEnd };
-  listOptions.warn(options);
   const sort = options.sort ?? undefined;
   return {
     key,
@@ -267,7 +276,7 @@ export function toListRequest(prefix: KeyPrefix, target: Target, options: ListOp
 }
 
 export function toDeleteRequest(prefix: KeyPrefix, target: Target, options: DeleteOptions | undefined): Init<DeleteRangeRequest> {
-  deleteOptions.warn(options);
+  deleteOptions.check(options);
   const { key, rangeEnd } = prefix.range(target);
   return { key, rangeEnd, prevKv: options?.prevKv };
 }
@@ -291,6 +300,7 @@ const sortTargets = {
 function sortOrder(sort: Sort): number {
   if (sortTargets[sort.by] === undefined)
     throw invalidArgument(`sort.by must be one of ${Object.keys(sortTargets).join(', ')}, not ${sort.by}`);
+  sortOptions.check(sort);
   if (sort.order !== undefined && sort.order !== 'ascend' && sort.order !== 'descend')
     throw invalidArgument(`sort.order must be ascend or descend, not ${sort.order}`);
   if (sort.order === 'descend') return SortOrder.DESCEND;

@@ -1,6 +1,7 @@
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
+import { KnownOptions } from '../known-options.ts';
 import { resultOf } from '../rx/body.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { pause } from '../timing/wait-until.ts';
@@ -10,6 +11,15 @@ import { type Found, StmAttempt } from './stm-attempt.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
 import { toCounter, typeOf } from './text.ts';
 import type { TxnSource } from './txn.ts';
+
+export const stmOptions: KnownOptions<StmOptions> = new KnownOptions('stm', {
+  deadlineMs: true,
+  signal: true,
+  isolation: true,
+  guards: true,
+  attemptsMax: true,
+  once: true,
+});
 
 /** `deadlineMs` and `signal` apply to all attempts together. */
 export interface StmOptions extends RequestOptions {
@@ -41,8 +51,9 @@ export async function runStm<T>(
   source: TxnSource,
   prefix: KeyPrefix,
   body: (tx: StmTransaction) => T | Promise<T>,
-  options: StmOptions = {},
+  given: StmOptions | undefined,
 ): Promise<T> {
+  const options = stmOptions.check(given) ?? {};
   if (typeof body !== 'function') throw invalidArgument('stm needs a function as its body');
   const { isolation = 'serializableSnapshot', guards = [], attemptsMax = attemptsMaxDefault } = options;
   const { engine } = source;

@@ -4,6 +4,7 @@ import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
+import { KnownOptions } from '../known-options.ts';
 import { noteNamedLeases } from '../lease/named-leases.ts';
 import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
@@ -12,6 +13,12 @@ import { refuseOnce, toDeleteRequest, toGetRequest, toListRequest, toPutRequest 
 import { headerOf } from './result.ts';
 import { assertTtl, copyOf, type Key, toBytes, typeOf } from './text.ts';
 import { type AnyTxnResult, type Operation, type TxnOperation, type TxnResult, toTxnResult } from './txn-result.ts';
+
+export const commitOptions: KnownOptions<RequestOptions> = new KnownOptions('commit', { deadlineMs: true, signal: true }, [
+  'onCopy',
+  'followsWrites',
+]);
+const onceOptions = new KnownOptions<OnceOptions>('once', { ttlSeconds: true });
 
 /** Parts of a client that transactions are committed with. An interface, so that building a transaction loads none of them. */
 export interface TxnSource {
@@ -166,7 +173,7 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
    * ```
    */
   once(id: Key, options?: OnceOptions): Txn<Success, Failure> {
-    return new Txn(this.#source, this.#prefix, this.#parts, toOnce(id, options ?? {}));
+    return new Txn(this.#source, this.#prefix, this.#parts, toOnce(id, onceOptions.check(options) ?? {}));
   }
 
   /**
@@ -194,6 +201,7 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
 
   #send(options: RequestOptions | undefined): Promise<TxnResult<Success, Failure>> {
     return settledLater((resolve, reject) => {
+      commitOptions.check(options);
       const { success, failure } = this.#parts;
       const request = toTxnRequest(this.#prefix, this.#parts);
       noteNamedLeases(this.#source.engine, success);

@@ -1,12 +1,13 @@
 import { getEventListeners } from 'node:events';
 import { Lease as LeaseService } from '@conclave/protocol';
-import { KnownOptions, type Runtime, randomLeaseId } from '@conclave/wire';
+import { type Runtime, randomLeaseId } from '@conclave/wire';
 import { type CopyOptions, type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
 import { cancelled, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { withJsonForm } from '../json-form.ts';
+import { KnownOptions, requestOptions } from '../known-options.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
 import { assertTtl, type Integer, toId, toText, typeOf } from '../kv/text.ts';
 import { onAbort } from '../timing/abort.ts';
@@ -36,6 +37,14 @@ export interface GrantOptions extends RequestOptions {
 }
 
 const grantOptions = new KnownOptions<GrantOptions>('lease.grant', { deadlineMs: true, signal: true, ttlSeconds: true, keepAlive: true });
+const timeToLiveOptions = new KnownOptions<RequestOptions & { readonly keys?: unknown }>('lease.timeToLive', {
+  deadlineMs: true,
+  signal: true,
+  keys: true,
+});
+const renewOptions = requestOptions('lease.renew');
+const revokeOptions = requestOptions('lease.revoke');
+const listOptions = requestOptions('lease.list');
 
 /** State of a lease on the server. */
 export interface LeaseInfo {
@@ -85,8 +94,7 @@ export class LeaseRegistry implements LeaseHolder {
   }
 
   async grant(options: GrantOptions): Promise<Lease> {
-    grantOptions.warn(options);
-    const { ttlSeconds, signal, deadlineMs } = options ?? {};
+    const { ttlSeconds, signal, deadlineMs } = grantOptions.check(options) ?? {};
     assertTtl(ttlSeconds);
     const keepAlive = options.keepAlive ?? true;
     if (typeof keepAlive !== 'boolean') throw invalidArgument(`keepAlive must be true or false, not ${typeOf(keepAlive)}`);
@@ -211,11 +219,12 @@ export class LeaseRegistry implements LeaseHolder {
     return undefined;
   }
 
-  renew(lease: Lease, options: RequestOptions | undefined): Promise<void> {
-    return renewOnce(this.#engine, lease, options);
+  async renew(lease: Lease, options: RequestOptions | undefined): Promise<void> {
+    await renewOnce(this.#engine, lease, renewOptions.check(options));
   }
 
   async revoke(lease: Lease, options: RequestOptions | undefined): Promise<void> {
+    revokeOptions.check(options);
     // The lease now belongs to another process, which must not lose it.
     if (lease.state === 'handed-over') return;
     lease.end('revoked', 'it was revoked');
@@ -339,7 +348,7 @@ export class LeaseClient {
    * ```
    */
   async revoke(id: Integer, options?: RequestOptions): Promise<void> {
-    await this.#registry.revokeId(toId(id, 'id'), options);
+    await this.#registry.revokeId(toId(id, 'id'), revokeOptions.check(options));
   }
 
   /**
@@ -367,7 +376,7 @@ export class LeaseClient {
    */
   timeToLive(id: Integer, options?: RequestOptions & { readonly keys?: boolean | undefined }): Promise<LeaseInfo | undefined> {
     return settledLater((resolve, reject) => {
-      const request = { id: toId(id, 'id'), keys: options?.keys };
+      const request = { id: toId(id, 'id'), keys: timeToLiveOptions.check(options)?.keys };
       this.#registry.engine.start(timeToLiveProcedure, request, this.#prefix, options, resolve, reject);
     });
   }
@@ -470,7 +479,7 @@ export class LeaseClient {
    */
   list(options?: RequestOptions): Promise<readonly bigint[]> {
     return settledLater((resolve, reject) => {
-      this.#registry.engine.start(listProcedure, {}, undefined, options, resolve, reject);
+      this.#registry.engine.start(listProcedure, {}, undefined, listOptions.check(options), resolve, reject);
     });
   }
 }

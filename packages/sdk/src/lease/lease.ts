@@ -1,5 +1,5 @@
 import { setMaxListeners } from 'node:events';
-import type { Runtime, Timer } from '@conclave/wire';
+import { handedOut, type Runtime, type Timer } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
@@ -402,3 +402,5 @@ class Renewals extends Feed<LeaseRenewal> {
     return { next, return: async () => (await queue.return?.()) ?? { done: true, value: undefined } };
   }
 }
+
+handedOut(Lease.prototype);

@@ -2,14 +2,27 @@ import { AsyncResource } from 'node:async_hooks';
 import { recogniseCopies } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { cancelled, invalidArgument } from '../errors/conclave-error.ts';
+import type { KnownOptions } from '../known-options.ts';
 import type { Target } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';
-import type { DeleteOptions, ExpiryOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from '../kv/operation.ts';
+import {
+  type DeleteOptions,
+  deleteOptions,
+  type ExpiryOptions,
+  type GetOptions,
+  getOptions,
+  type ListOptions,
+  listOptions,
+  notLease,
+  type PutOptions,
+  putOptions,
+  type WriteOptions,
+} from '../kv/operation.ts';
 import type { DeleteResult, ListResult, PutResult } from '../kv/result.ts';
-import type { StmOptions } from '../kv/stm.ts';
+import { type StmOptions, stmOptions } from '../kv/stm.ts';
 import type { StmTransaction } from '../kv/stm-transaction.ts';
 import { copyOf, copyOfBytes, type Key, typeOf, type Value } from '../kv/text.ts';
-import type { Txn } from '../kv/txn.ts';
+import { commitOptions, type Txn } from '../kv/txn.ts';
 import type { Namespace } from '../namespace.ts';
 import { type BodyResult, resultOf, type TypedBody } from '../rx/body.ts';
 import { waitUntil } from '../timing/wait-until.ts';
@@ -71,34 +84,34 @@ export class PolicyView<Fallback = never> {
 
   /** Reads one key. */
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined | Fallback> {
-    return this.#run(false, options, this.plain.get.bind(this.plain, copyOf(key)));
+    return this.#run({ known: getOptions, mayWrite: false }, options, this.plain.get.bind(this.plain, copyOf(key)));
   }
 
   /** Reads a range of keys. */
   list(target: Target, options?: ListOptions & RequestOptions): Promise<ListResult | Fallback> {
-    return this.#run(false, options, this.plain.list.bind(this.plain, copyOf(target)));
+    return this.#run({ known: listOptions, mayWrite: false }, options, this.plain.list.bind(this.plain, copyOf(target)));
   }
 
   /** Writes one key. */
-  put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
-    return this.write(options, this.plain.put.bind(this.plain, copyOf(key), copyOfBytes(value)));
+  async put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
+    return await this.write(putOptions, notLease(options), this.plain.put.bind(this.plain, copyOf(key), copyOfBytes(value)));
   }
 
   /** Deletes one key or a range of keys. */
   delete(target: Target, options?: DeleteOptions & WriteOptions): Promise<DeleteResult> {
-    return this.write(options, this.plain.delete.bind(this.plain, copyOf(target)));
+    return this.write(deleteOptions, options, this.plain.delete.bind(this.plain, copyOf(target)));
   }
 
   /** Begins a transaction, whose `commit` runs through the policy. */
   txn(): Txn<readonly [], readonly []> {
-    return this.plain.txn().through((options, commit) => this.write(options, commit));
+    return this.plain.txn().through((options, commit) => this.write(commitOptions, options, commit));
   }
 
   /** Runs a software transaction as one call of the policy. If `body` throws an error of your own, the call rejects with it at once. */
   stm<Returned>(body: TypedBody<StmTransaction, Returned>, options?: StmOptions): Promise<BodyResult<Returned>>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
-    return this.write(options, (rest) => {
+    return this.write(stmOptions, options, (rest) => {
       const run = async (tx: StmTransaction): Promise<T> => (await resultOf(await body(tx), () => [this.plain.context?.closed])) as T;
       // A timeout does not wait for a slow body. With its signal aborted, that attempt can no longer commit.
       const untilAborted = (tx: StmTransaction): Promise<T> =>
@@ -120,17 +133,21 @@ export class PolicyView<Fallback = never> {
   }
 
   /** @internal Runs a call that may write. `send` gets the options of one attempt. */
-  write<Options extends RequestOptions, T>(options: Options | undefined, send: (rest: Options) => Promise<T>): Promise<T> {
-    return this.#run(true, options, send);
-  }
-
-  async #run<Options extends RequestOptions, T>(
-    mayWrite: boolean,
+  write<Options extends RequestOptions, T>(
+    known: KnownOptions<Options>,
     options: Options | undefined,
     send: (rest: Options) => Promise<T>,
   ): Promise<T> {
-    if (typeof (options ?? {}) !== 'object') throw invalidArgument(`options must be an object, not ${typeOf(options)}`);
-    const given = snapshotOf(options ?? ({} as Options));
+    return this.#run({ known, mayWrite: true }, options, send);
+  }
+
+  async #run<Options extends RequestOptions, T>(
+    { known, mayWrite }: { readonly known: KnownOptions<Options>; readonly mayWrite: boolean },
+    options: Options | undefined,
+    send: (rest: Options) => Promise<T>,
+  ): Promise<T> {
+    // The policy would retry a refusal, count it as a failure of the store, or hide it behind its fallback.
+    const given = snapshotOf(known.check(options) ?? ({} as Options));
     const { runtime, lease, context } = this.plain;
     // A bulkhead starts a queued call from within another one, whose trace and context it would get.
     const attempt = AsyncResource.bind((signal: AbortSignal) => send(Object.assign(Object.create(given), { ...given, signal })));

@@ -3,6 +3,7 @@ import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import { type ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
+import { requestOptions } from '../known-options.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
 import { pause } from '../timing/wait-until.ts';
 import type { QueueBounds, Source } from '../watch/event-queue.ts';
@@ -14,6 +15,8 @@ import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';
 import type { WatchSink, WatchSpec } from '../watch/watcher.ts';
 import { Feed, type FeedSink } from './feed.ts';
 import { Outlet, type PauseBuffer } from './pause-buffer.ts';
+
+const progressOptions = requestOptions('requestProgress');
 
 /** Parameters of a watch, shared by its subscriptions. Kept small, as there may be many watches. */
 export interface WatchPlan {
@@ -90,6 +93,7 @@ export class Watch<T = WatchEvent> extends Feed<T> {
    * ```
    */
   async requestProgress(options?: RequestOptions): Promise<bigint> {
+    progressOptions.check(options);
     const outlets = this.sources as readonly Outlet<Emission, Run>[];
     if (outlets.length === 0) throw invalidArgument('the watch has no subscription');
     const limit = new TimeLimit(this.#plan.hub.engine, options);

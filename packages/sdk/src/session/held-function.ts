@@ -1,3 +1,4 @@
+import { handedOut } from '@conclave/wire';
 import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
 import type { Lease } from '../lease/lease.ts';
@@ -61,7 +62,7 @@ export class HeldFunction extends Hold {
     this.#stopListening = onAbort(lease.signal, () => controller.abort(lease.signal.reason));
     const { signal } = controller;
     // Not awaited after its signal is aborted: a function that ignores the signal must not delay the next lease.
-    const established = this.#call({ lease, signal });
+    const established = this.#call(handedOut({ lease, signal }));
     try {
       this.#takeAway = await waitUntil<(() => Promise<void>) | undefined>(
         this.host.engine,

@@ -3,6 +3,7 @@ import { retry } from '../call/retry.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
+import { requestOptions } from '../known-options.ts';
 import { type Comparison, key as keyOf } from '../kv/comparison.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import { del, get, put } from '../kv/operation.ts';
@@ -12,6 +13,8 @@ import type { WatchEvent } from '../watch/watch-event.ts';
 import { Hold, type HoldHost } from './hold.ts';
 import type { SessionLease } from './session-lease.ts';
 import type { HoldState } from './session-state.ts';
+
+const updateOptions = requestOptions('update');
 
 export interface HoldOptions {
   /**
@@ -97,6 +100,7 @@ export class HeldKey extends Hold {
    * ```
    */
   async update(value: Value, options: RequestOptions = {}): Promise<void> {
+    updateOptions.check(options);
     if (this.isReleased) throw this.released();
     this.#value = toValueBytes(value, this.key);
     const nth = ++this.#nth;

@@ -6,6 +6,7 @@ import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
+import { requestOptions } from '../known-options.ts';
 import type { Feed } from '../rx/feed.ts';
 import { type LiveValue, liveState } from '../rx/live-value.ts';
 import { Backoff } from '../timing/backoff.ts';
@@ -13,6 +14,8 @@ import type { Gate } from '../timing/gate.ts';
 import { pause, waitUntil } from '../timing/wait-until.ts';
 import type { SessionLease } from './session-lease.ts';
 import type { HoldState } from './session-state.ts';
+
+const placedOptions = requestOptions('placed');
 
 /** If the key was not changed from outside for this long, the hold is restored without a backoff. */
 const calmMs = 5_000;
@@ -121,10 +124,11 @@ export abstract class Hold implements AsyncDisposable {
    * await session.hold('workers/7', 'alive').placed();
    * ```
    */
-  placed(options: RequestOptions = {}): Promise<void> {
+  async placed(options: RequestOptions = {}): Promise<void> {
+    placedOptions.check(options);
     // Updates the state by the clock.
     void this.state;
-    return new TimeLimit(this.host.engine, options).wait<void>(
+    await new TimeLimit(this.host.engine, options).wait<void>(
       (resolve, reject) =>
         this.#state.subscribe((state) => {
           if (state.state === 'held') resolve();

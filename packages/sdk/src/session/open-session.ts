@@ -4,6 +4,7 @@ import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
+import { KnownOptions } from '../known-options.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import { get } from '../kv/operation.ts';
@@ -14,6 +15,15 @@ import { Session } from './session.ts';
 import { SessionKeeper } from './session-keeper.ts';
 import { expired, type SessionMark } from './session-mark.ts';
 import { type OpenedToken, readToken, type SessionToken } from './session-token.ts';
+
+const sessionOptions = new KnownOptions<SessionOptions>('session', {
+  deadlineMs: true,
+  signal: true,
+  ttlSeconds: true,
+  lazy: true,
+  regains: true,
+  from: true,
+});
 
 /** `deadlineMs` and `signal` apply to opening the session only. */
 export interface SessionOptions extends RequestOptions {
@@ -52,8 +62,9 @@ export async function openSession(
   { engine, leases }: SessionSource,
   namespace: BaseNamespace,
   prefix: KeyPrefix,
-  options: SessionOptions,
+  given: SessionOptions | undefined,
 ): Promise<Session> {
+  const options = sessionOptions.check(given) ?? {};
   const from = options.from ?? undefined;
   const { lazy, ttlSeconds = from === undefined ? ttlSecondsDefault : from.ttlSeconds } = options;
   assertTtl(ttlSeconds);

@@ -1,7 +1,8 @@
-import { randomId } from '@conclave/wire';
+import { handedOut, randomId } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
+import { KnownOptions, requestOptions } from '../known-options.ts';
 import { type Comparison, key } from '../kv/comparison.ts';
 import { del } from '../kv/operation.ts';
 import { type Key, toBytes, toValueBytes, type Value } from '../kv/text.ts';
@@ -14,6 +15,10 @@ import type { SessionKeeper } from './session-keeper.ts';
 import { expired, type SessionMark } from './session-mark.ts';
 import type { SessionState } from './session-state.ts';
 import { type SessionToken, writeToken } from './session-token.ts';
+
+const holdOptions = new KnownOptions<HoldOptions>('hold', { ifTaken: true });
+const takeBackOptions = requestOptions('takeBack');
+const handOverOptions = requestOptions('handOver');
 
 /** A hand-over in progress. */
 interface Offer {
@@ -147,7 +152,7 @@ export class Session implements AsyncDisposable {
   hold(key: Key, value: Value, options?: HoldOptions): HeldKey;
   hold(establish: Establish): HeldFunction;
   hold(what: Key | Establish, given?: Value, options?: HoldOptions): Hold {
-    const ifTaken = options?.ifTaken ?? 'wait';
+    const ifTaken = holdOptions.check(options)?.ifTaken ?? 'wait';
     const keeper = this.#keeper;
     if (keeper.state.isEnded) throw keeper.gone();
     if (typeof what === 'function') return keeper.begin(new HeldFunction(keeper, what));
@@ -179,6 +184,7 @@ export class Session implements AsyncDisposable {
    * ```
    */
   async handOver(options: RequestOptions = {}): Promise<SessionToken> {
+    handOverOptions.check(options);
     const { engine, owner } = this.#keeper;
     const { lease } = this.#keeper.live();
     const limit = new TimeLimit(engine, options, lease.remaining());
@@ -205,12 +211,13 @@ export class Session implements AsyncDisposable {
    * console.log(session.state.state); // live
    * ```
    */
-  takeBack(options: RequestOptions = {}): Promise<void> {
+  async takeBack(options: RequestOptions = {}): Promise<void> {
+    takeBackOptions.check(options);
     // Attempts never overlap: two successful ones would each renew the lease.
     this.#takingBack ??= this.#takeBack(options).finally(() => {
       this.#takingBack = undefined;
     });
-    return this.#takingBack;
+    await this.#takingBack;
   }
 
   /**
@@ -271,3 +278,5 @@ export class Session implements AsyncDisposable {
     return [...this.#keeper.holds].filter((hold) => hold instanceof HeldKey).map(({ keyBytes }) => keyBytes);
   }
 }
+
+handedOut(Session.prototype);

@@ -1,5 +1,6 @@
 import { isPromise, type Runtime } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
+import { viewOptions } from '../call-options.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { allKeys, type Target } from '../kv/key-range.ts';
@@ -143,7 +144,7 @@ export class Space<In, Out = In> {
     options: EntryViewOptions<Out, IndexName> = {},
   ): Promise<EntryView<Out, IndexName>> {
     const read = entryReader((kv) => this.#entry(kv));
-    const { indexes, ...rest } = options ?? {};
+    const { indexes, ...rest } = (viewOptions.check(options as object) ?? {}) as typeof options;
     assertIndexes(indexes ?? {});
     const ofKeys = Object.entries<EntryIndexFunction<Out>>(indexes ?? {}).map(([name, valuesOf]) => {
       const valuesOfKey: IndexFunction = (kv) => {

@@ -2,6 +2,7 @@ import { type Event, KeyRange } from '@conclave/protocol';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
+import { KnownOptions } from '../known-options.ts';
 import type { KeyPrefix, WireRange } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import type { PinnedList } from '../kv/pinned-list.ts';
@@ -17,6 +18,13 @@ import { type FollowerSink, ViewFollower } from './view-follower.ts';
 import type { IndexFunction, ViewReadOptions } from './view-options.ts';
 import type { ViewState } from './view-state.ts';
 import { type Replacement, ViewStore } from './view-store.ts';
+
+const readOptions = new KnownOptions<ViewReadOptions>('a read of a view', {
+  deadlineMs: true,
+  signal: true,
+  atLeast: true,
+  maxStaleMs: true,
+});
 
 /** Components and settings of a view. */
 export interface ViewInit {
@@ -156,7 +164,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
    */
   async reach(options: ViewReadOptions): Promise<bigint> {
     this.#assertUsable();
-    const { atLeast, maxStaleMs, signal, deadlineMs } = options ?? {};
+    const { atLeast, maxStaleMs, signal, deadlineMs } = readOptions.check(options) ?? {};
     const deadline = this.#init.engine.deadlineOf(deadlineMs);
     if (atLeast !== undefined) await this.#wait(toCounter(atLeast, 'atLeast'), deadline, signal);
     if (maxStaleMs !== undefined) await this.#freshen(maxStaleMs, deadline, signal);

@@ -1,10 +1,10 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type Loopback, loopback, type Runtime, sleep } from '@conclave/wire';
+import { KnownOptions, type Loopback, loopback, type Runtime, sleep } from '@conclave/wire';
 import { inProcessPeers } from '../transport/in-process.ts';
 import type { PeerNetwork } from '../transport/network.ts';
 import { type ConclaveServer, startServer } from './server.ts';
-import { runtimeOf, type ServerOptions } from './server-options.ts';
+import { runtimeOf, type ServerOptions, serverOptions } from './server-options.ts';
 
 export interface ClusterOptions
   extends Omit<ServerOptions, 'name' | 'dataDir' | 'listen' | 'advertise' | 'peerUrls' | 'initialCluster' | 'initialClusterState'> {
@@ -36,6 +36,17 @@ export interface ConclaveCluster extends AsyncDisposable {
 
 const sizeMax = 7;
 
+// The cluster sets the other options of each member.
+const {
+  name: _name,
+  advertise: _advertise,
+  peerUrls: _urls,
+  initialCluster: _cluster,
+  initialClusterState: _state,
+  ...shared
+} = serverOptions.names;
+const clusterOptions = new KnownOptions<ClusterOptions>('startCluster', { ...shared, size: true });
+
 /**
  * Starts a cluster in this process, for tests and demos of failures. For production, run the members on several machines
  * (docs/reference/server.md).
@@ -50,7 +61,7 @@ const sizeMax = 7;
  * await client.get('greeting'); // the other two go on
  */
 export async function startCluster(options: ClusterOptions = {}): Promise<ConclaveCluster> {
-  const { size = 3 } = options;
+  const { size = 3 } = clusterOptions.check(options);
   if (!Number.isInteger(size) || size < 1 || size > sizeMax) throw new TypeError(`a cluster has 1 to ${sizeMax} members, got ${size}`);
   if (options.dataDir !== undefined) await mkdir(options.dataDir, { recursive: true, mode: 0o700 });
   const cluster = new InProcessCluster(options, size);

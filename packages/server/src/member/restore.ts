@@ -101,7 +101,7 @@ const restoreOptions = new KnownOptions<RestoreOptions>('restoreBackup', {
  * const { revision } = await verifyBackup('backup.db');
  */
 export async function verifyBackup(file: string, options: VerifyOptions = {}): Promise<BackupStatus> {
-  verifyOptions.warn(options);
+  verifyOptions.check(options);
   const { runtime = systemRuntime(), skipHashCheck = false } = options;
   const slicer = new CallSlicer(runtime, { isCancelled: false });
   return await withBackupFile(file, { skipHashCheck, slicer }, async ({ database, totalBytes }) => {
@@ -122,7 +122,7 @@ export async function verifyBackup(file: string, options: VerifyOptions = {}): P
  * await using server = await startServer({ dataDir: 'restored' });
  */
 export async function restoreBackup(source: string, options: RestoreOptions): Promise<RestoredMember> {
-  restoreOptions.warn(options);
+  restoreOptions.check(options);
   const { bumpRevision = 0 } = options;
   if (!options.dataDir) throw new TypeError('restoreBackup needs the option dataDir');
   checkPath('dataDir', options.dataDir);

@@ -70,7 +70,7 @@ export interface ServerOptions extends Partial<Omit<MemberSettings, 'autoCompact
 
 const withoutFlag = { log: true, runtime: true, network: true, peerNetwork: true, storage: true, entryVersion: true } as const;
 
-const serverOptions = new KnownOptions<ServerOptions>('startServer', {
+export const serverOptions: KnownOptions<ServerOptions> = new KnownOptions('startServer', {
   ...namesOf(addressSettings),
   ...namesOf(memberSettings),
   ...withoutFlag,
@@ -95,12 +95,12 @@ export function runtimeOf({ runtime = systemRuntime(), log }: Pick<ServerOptions
 }
 
 /**
- * Returns the settings, with their defaults. Warns about unknown options, and about a retention that must be a mistake.
+ * Returns the settings, with their defaults. Warns about a retention that must be a mistake.
  *
- * @throws TypeError for a setting that is refused
+ * @throws TypeError for an unknown option, or a setting that is refused
  */
 export function checkedSettings(options: ServerOptions, log: Logger): MemberSettings {
-  serverOptions.warn(options);
+  serverOptions.check(options);
   if (options.dataDir !== undefined) checkPath('dataDir', options.dataDir);
   const { autoCompactionMode = 'periodic', autoCompactionRetention: retention = 0 } = options;
   const isText = typeof retention === 'string';

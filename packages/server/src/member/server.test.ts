@@ -19,7 +19,7 @@ import { SimulatedDisk } from '@conclave/testing/simulation';
 import { lmdbPageBytes, ScratchDir, systemHas } from '@conclave/testkit';
 import { type CallEnd, type Connection, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
-import { afterEach, expect, test, vi } from 'vitest';
+import { afterEach, expect, test } from 'vitest';
 import type { Backend } from '../storage/backend/backend.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { type ConclaveServer, startServer } from './server.ts';
@@ -277,15 +277,10 @@ test("rejects the start with the disk's error, whichever flush fails", async () 
   expect(new Set(causes.slice(0, -1))).toEqual(new Set(['EIO']));
 });
 
-test('warns about unknown options and suggests the right ones', async () => {
-  const emitted = vi.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
-  cleanups.push(() => emitted.mockRestore());
-  const misspelt = { port: 2379, heartbeatMs: 100, datadir: '../data' };
-  await start(misspelt);
-  expect(emitted.mock.calls.map(([text]) => text)).toEqual([
-    'startServer has no option "port": did you mean "listen"? It is ignored.',
-    'startServer has no option "datadir": did you mean "dataDir"? It is ignored.',
-  ]);
+test('refuses unknown options and suggests the right ones', async () => {
+  await expect(startServer({ port: 2379, heartbeatMs: 100, datadir: '../data' } as object)).rejects.toThrow(
+    'startServer has no option "port": did you mean "listen"?; startServer has no option "datadir": did you mean "dataDir"?',
+  );
 });
 
 test.runIf(systemHas('posix'))(

@@ -1,6 +1,14 @@
 import { preload } from '@conclave/sdk';
+import { defaultSettings } from '@conclave/server';
+import { KnownOptions } from '@conclave/wire';
 import type { ClusterOptions } from './cluster-options.ts';
 import { TestCluster } from './test-cluster.ts';
+
+const settingNames = Object.fromEntries(Object.keys(defaultSettings).map((name) => [name, true])) as Record<
+  keyof typeof defaultSettings,
+  true
+>;
+const clusterOptions = new KnownOptions<ClusterOptions>('cluster', { size: true, seed: true, delayMs: true, log: true, ...settingNames });
 
 const sizeMax = 7;
 
@@ -25,7 +33,7 @@ const sizeMax = 7;
  * ```
  */
 export async function cluster(options: ClusterOptions = {}): Promise<TestCluster> {
-  const { size = 1, seed = 1, delayMs = [1, 1] } = options ?? {};
+  const { size = 1, seed = 1, delayMs = [1, 1] } = clusterOptions.check(options) ?? {};
   if (!Number.isInteger(size) || size < 1 || size > sizeMax)
     throw new TypeError(`size must be an integer from 1 to ${sizeMax}, not ${size}`);
   if (!Number.isInteger(seed)) throw new TypeError(`seed must be an integer, not ${seed}`);

@@ -1,5 +1,7 @@
-import { sleep, systemRuntime, type Timer } from '@conclave/wire';
+import { KnownOptions, sleep, systemRuntime, type Timer } from '@conclave/wire';
 import type { VirtualRuntime } from '../virtual-runtime.ts';
+
+const runOptions = new KnownOptions<RunOptions>('a run of a test cluster', { deadlineMs: true });
 
 export interface RunOptions {
   /** Limit in milliseconds of virtual time. Default: 600,000. */
@@ -45,7 +47,8 @@ export class Driver {
     this.#hint ??= timer(hintMs, () => log.warn({ code: 'CONCLAVE_TIME_STANDS_STILL' }, message));
   }
 
-  async drive<T>(start: () => T | Promise<T>, { deadlineMs = deadlineMsDefault }: RunOptions = {}): Promise<T> {
+  async drive<T>(start: () => T | Promise<T>, options: RunOptions = {}): Promise<T> {
+    const { deadlineMs = deadlineMsDefault } = runOptions.check(options);
     if (!(deadlineMs > 0)) throw new TypeError(`deadlineMs must be above 0, not ${deadlineMs}`);
     this.#hint?.cancel();
     this.#hint = undefined;

@@ -1,7 +1,8 @@
 import { leader } from '@conclave/recipes';
 import { type Client, type ConnectOptions, connect, type Integer } from '@conclave/sdk';
+import { connectOptions as optionsOfConnect } from '@conclave/sdk/internal';
 import type { MemberSettings } from '@conclave/server';
-import { type Runtime, type Transport, warningLog } from '@conclave/wire';
+import { KnownOptions, type Runtime, type Transport, warningLog } from '@conclave/wire';
 import type { SchedulerLike, Subscribable } from 'rxjs';
 import { Machine } from '../machine.ts';
 import { type ExpectOptions, expectMarbles } from '../marbles/expectation.ts';
@@ -16,6 +17,10 @@ import { Driver, type RunOptions } from './driver.ts';
 import { type HostWorld, MemberHost } from './member-host.ts';
 import { Operator } from './operator.ts';
 import { type PartitionOptions, Partitions, type Party } from './partitions.ts';
+
+const { endpoints: _endpoints, transport: _transport, runtime: _runtime, tls: _tls, ...connectNames } = optionsOfConnect.names;
+const clientOptions = new KnownOptions<ClientOptions>('client', { members: true, ...connectNames });
+const partitionOptions = new KnownOptions<PartitionOptions>('partition', { isOneWay: true });
 
 /** Options of a client: those of `connect`, except for the ones that the simulated network determines. */
 export interface ClientOptions extends Omit<ConnectOptions, 'endpoints' | 'transport' | 'runtime' | 'tls'> {
@@ -114,7 +119,7 @@ export class TestCluster implements AsyncDisposable {
    * ```
    */
   async client(options: ClientOptions = {}): Promise<Client> {
-    const { members = this.#numbers(), ...connectOptions } = options;
+    const { members = this.#numbers(), ...connectOptions } = clientOptions.check(options);
     const endpoints = members.map((number) => this.#host(number).name);
     this.#clientCount += 1;
     const machine = this.#newMachine(`c${this.#clientCount}`);
@@ -220,7 +225,8 @@ export class TestCluster implements AsyncDisposable {
    * c.partition([1], [2], { isOneWay: true }); // 2 does not hear 1, but 1 hears 2
    * ```
    */
-  partition(side: readonly Party[], other: readonly Party[], { isOneWay = false }: PartitionOptions = {}): void {
+  partition(side: readonly Party[], other: readonly Party[], options: PartitionOptions = {}): void {
+    const { isOneWay = false } = partitionOptions.check(options);
     const machinesOf = (parties: readonly Party[]): Machine[] => parties.map((party) => this.#machineOf(party));
     this.#partitions.partition(machinesOf(side), machinesOf(other), isOneWay);
   }

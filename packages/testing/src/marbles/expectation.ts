@@ -1,8 +1,11 @@
+import { KnownOptions } from '@conclave/wire';
 import type { Subscribable } from 'rxjs';
 import { TestScheduler } from 'rxjs/testing';
 import type { VirtualRuntime } from '../virtual-runtime.ts';
 import { assertMarbles, frameMs, lengthOf, type MarbleOptions, readMarbles } from './diagram.ts';
 import { Recording } from './recording.ts';
+
+const expectOptions = new KnownOptions<ExpectOptions>('expectMarbles', { values: true, error: true, during: true, subscription: true });
 
 /** Actions by their letters in a diagram. The diagram ends when all actions are done. */
 export type Actions = Readonly<Record<string, () => unknown>>;
@@ -24,6 +27,7 @@ export async function expectMarbles<T>(
   marbles: string,
   options: ExpectOptions,
 ): Promise<void> {
+  expectOptions.check(options);
   const { from, until } = subscriptionOf(options.subscription);
   const plan = planOf(options.during);
   const length = Math.max(lengthOf(marbles), ...plan.map(({ atMs }) => atMs + frameMs), until ?? 0, from);

@@ -1,6 +1,9 @@
+import { KnownOptions } from '@conclave/wire';
 import type { Subscribable, Unsubscribable } from 'rxjs';
 import { assertMarbles, type MarbleOptions, statedUntil } from './diagram.ts';
 import type { Emission } from './emission.ts';
+
+const marbleOptions = new KnownOptions<MarbleOptions>('expectMarbles', { values: true, error: true });
 
 /** Records the notifications of an Observable with their times. Created by {@link TestCluster.record}. */
 export class Recording<T> {
@@ -49,7 +52,7 @@ export class Recording<T> {
    * ```
    */
   expectMarbles(marbles: string, options: MarbleOptions = {}): void {
-    assertMarbles(this.#emissions, marbles, options);
+    assertMarbles(this.#emissions, marbles, marbleOptions.check(options));
     const lastsMs = statedUntil(marbles);
     const recordedMs = this.#stoppedAtMs ?? this.#elapsedMs();
     // Without having waited, the test cannot state that nothing happened.

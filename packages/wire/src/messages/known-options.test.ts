@@ -1,5 +1,5 @@
-import { afterEach, expect, test, vi } from 'vitest';
-import { KnownOptions } from './known-options.ts';
+import { expect, test } from 'vitest';
+import { handedOut, KnownOptions } from './known-options.ts';
 
 interface PoolOptions {
   readonly endpoints?: string;
@@ -10,10 +10,6 @@ interface PoolOptions {
 
 const poolOptions = (): KnownOptions<PoolOptions> =>
   new KnownOptions('openPool', { endpoints: true, ttlSeconds: true, deadlineMs: true, signal: true });
-
-afterEach(() => {
-  vi.restoreAllMocks();
-});
 
 test.each([
   ['endpoint', 'endpoints'],
@@ -27,34 +23,26 @@ test.each([
   ['port', 'endpoints'],
   ['singal', 'signal'],
 ])('suggests for the option %s: %s', (written, meant) => {
-  expect(poolOptions().objection({ [written]: 1 })).toBe(`openPool has no option "${written}": did you mean "${meant}"?`);
+  expect(() => poolOptions().check({ [written]: 1 } as object)).toThrow(`openPool has no option "${written}": did you mean "${meant}"?`);
 });
 
 test('lists the known options when none is similar', () => {
-  expect(poolOptions().objection({ colour: 1 })).toBe(
+  expect(() => poolOptions().check({ colour: 1 } as object)).toThrow(
     'openPool has no option "colour": known options are endpoints, ttlSeconds, deadlineMs, signal',
   );
 });
 
-test('accepts known options, and a call without options', () => {
-  const known = poolOptions();
-  expect(known.objection({ endpoints: 'a:1', ttlSeconds: undefined })).toBeUndefined();
-  expect(known.objection({})).toBeUndefined();
-  expect(known.objection(undefined)).toBeUndefined();
+test.each([{ endpoints: 'a:1', ttlSeconds: undefined }, { ttl: undefined }, {}, undefined, null])('accepts %o', (given) => {
+  expect(poolOptions().check(given as object)).toBe(given);
 });
 
-test.each([5, 'text', true])('reports %o passed instead of an options object', (given) => {
-  const objection = poolOptions().objection(given as unknown as object);
-  expect(objection).toBe(`openPool takes an options object, not a ${typeof given}`);
+test.each([5, 'text', true])('refuses %o in place of an options object', (given) => {
+  expect(() => poolOptions().check(given as unknown as object)).toThrow(`openPool takes an options object, not a ${typeof given}`);
 });
 
-test('warns once per option name', () => {
-  const emitted = vi.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
-  const known = poolOptions();
-  for (let call = 0; call < 3; call++) known.warn({ ttl: 5, deadlineMs: 100 });
-  known.warn({ timeout: 5 });
-  expect(emitted.mock.calls.map(([text]) => text)).toEqual([
-    'openPool has no option "ttl": did you mean "ttlSeconds"? It is ignored.',
-    'openPool has no option "timeout": did you mean "deadlineMs"? It is ignored.',
-  ]);
+test('takes only the signal of an object that was handed out, but refuses a copy of it', () => {
+  const { signal } = new AbortController();
+  const item = handedOut({ id: 7, ttlSeconds: 5, signal });
+  expect(poolOptions().check(item)).toEqual({ signal });
+  expect(() => poolOptions().check({ ...item })).toThrow('openPool has no option "id"');
 });

@@ -1,69 +1,68 @@
 import { nearest } from './nearest.ts';
 
+type Names<Options> = { readonly [Name in keyof Options]-?: true };
+
+const handedOutMark = Symbol.for('conclave.handed-out');
+
 /**
- * The known options of a function. Finds misspelled ones, which JavaScript ignores, as do types that were widened.
+ * Marks an object that a program gets from Conclave, or the prototype of such objects. Passed as options, it counts as its `signal`.
  *
- * New functions reject unknown options with the {@link KnownOptions.objection}. Functions that ignored them before only
- * warn, because programs may rely on that.
+ * @hidden
+ */
+export function handedOut<Subject extends { readonly signal: AbortSignal }>(subject: Subject): Subject {
+  return Object.defineProperty(subject, handedOutMark, { value: true });
+}
+
+/**
+ * The known options of a function. Refuses misspelt ones, which JavaScript ignores, as do types that were widened.
  *
  * @hidden
  * @example
  * const known = new KnownOptions<{ readonly ttlSeconds?: number }>('openPool', { ttlSeconds: true });
- * known.warn({ ttl: 5 }); // openPool has no option "ttl": did you mean "ttlSeconds"?
+ * console.log(known.check({ ttlSeconds: 5, ttl: undefined }).ttlSeconds); // 5
  */
 export class KnownOptions<Options extends object> {
+  readonly names: Names<Options>;
   readonly #functionName: string;
-  readonly #names: ReadonlySet<string>;
-  readonly #warned = new Set<string>();
+  readonly #accepted: ReadonlySet<string>;
 
-  /** @param functionName as callers write it. */
-  constructor(functionName: string, names: { readonly [Name in keyof Options]-?: true }) {
+  /**
+   * @param functionName as callers write it.
+   * @param hidden options that only Conclave's own packages pass. No message suggests them.
+   */
+  constructor(functionName: string, names: Names<Options>, hidden: readonly string[] = []) {
+    this.names = names;
     this.#functionName = functionName;
-    this.#names = new Set(Object.keys(names));
+    this.#accepted = new Set([...Object.keys(names), ...hidden]);
   }
 
-  /** Returns a message that names the unknown options and suggests known ones. Undefined if all are known. */
-  objection(options: object | undefined): string | undefined {
-    const unknown = this.#unknownIn(options);
-    return unknown.length === 0 ? undefined : unknown.map((name) => this.#explain(name, options)).join('; ');
-  }
-
-  /** Emits the same message as a process warning, once per option name. */
-  warn(options: object | undefined): void {
-    if (options === undefined) return;
-    for (const name of this.#unknownIn(options)) {
-      if (this.#warned.has(name)) continue;
-      this.#warned.add(name);
-      const objection = this.#explain(name, options);
-      const end = objection.endsWith('?') ? '' : '.';
-      process.emitWarning(`${objection}${end} It is ignored.`, { type: 'ConclaveWarning', code: 'CONCLAVE_UNKNOWN_OPTION' });
-    }
-  }
-
-  #unknownIn(options: object | undefined): readonly string[] {
+  /** Returns the options to work with. Throws if one is unknown, unless its value is `undefined`. */
+  check<Given extends Options | undefined>(options: Given): Given {
     // JavaScript callers may pass anything, such as a number meant as a time to live.
-    if (typeof options !== 'object' && options !== undefined) return [typeof options];
+    if (typeof options !== 'object' && options !== undefined)
+      throw this.refusal(`${this.#functionName} takes an options object, not a ${typeof options}`);
     let unknown: string[] | undefined;
     // Avoids `Object.keys`, which would create an array for every valid call.
     for (const name in options) {
-      if (this.#names.has(name)) continue;
+      if (this.#accepted.has(name)) continue;
+      // Its other fields only look like options, as the `id` of a queue's item does.
+      if (Reflect.get(options, handedOutMark) === true) return this.check({ signal: Reflect.get(options, 'signal') } as Given);
+      if (Reflect.get(options, name) === undefined) continue;
       unknown ??= [];
       unknown.push(name);
     }
-    return unknown ?? none;
+    if (unknown !== undefined) throw this.refusal(unknown.map((name) => this.#explain(name)).join('; '));
+    return options;
   }
 
-  #explain(name: string, options: object | undefined): string {
-    if (typeof options !== 'object') return `${this.#functionName} takes an options object, not a ${name}`;
-    const meant = this.closestTo(name);
-    const hint = meant === undefined ? `known options are ${[...this.#names].join(', ')}` : `did you mean "${meant}"?`;
+  protected refusal(message: string): Error {
+    return new TypeError(message);
+  }
+
+  #explain(name: string): string {
+    const names = Object.keys(this.names);
+    const meant = nearest(name, names);
+    const hint = meant === undefined ? `known options are ${names.join(', ')}` : `did you mean "${meant}"?`;
     return `${this.#functionName} has no option "${name}": ${hint}`;
   }
-
-  /** Returns the known name that an unknown one probably stands for. Returns undefined for a known name. */
-  closestTo(name: string): string | undefined {
-    return nearest(name, this.#names);
-  }
 }
-
-const none: readonly string[] = [];

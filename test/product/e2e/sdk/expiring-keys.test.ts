@@ -394,19 +394,11 @@ describe('in virtual time', () => {
     expect(await store.run(other.lease.list())).toEqual([]);
   });
 
-  test('a lease wins over ttlSeconds with a warning, as in 0.5.0', async () => {
-    using warnings = captureWarnings();
-    const lease = await store.run(client.lease.grant({ ttlSeconds: 60 }));
-    const options = { ttlSeconds: 5, lease };
-    await store.run(client.put('key', '', options));
-    await store.run(client.put('key', '', { ttlSeconds: 5, ignoreLease: true }));
-    await store.run(client.stm((tx) => tx.put('other', '', options)));
-    for (const key of ['key', 'other']) expect((await store.run(client.get(key)))?.lease).toBe(lease.id);
-    await eventually('it has warned', () => warnings.codes().includes('CONCLAVE_UNKNOWN_OPTION'));
-  });
-
   test.each<[string, () => Promise<unknown>]>([
     ['cannot be combined with lease', () => putIfAbsent(client, 'key', '', { ttlSeconds: 5, lease: 7 })],
+    ['cannot be combined with lease', () => client.put('key', '', { ttlSeconds: 5, lease: 7 })],
+    ['or ignoreLease', () => client.put('key', '', { ttlSeconds: 5, ignoreLease: true })],
+    ['did you mean "prevKv"', () => client.put('key', '', { ttlSeconds: 5, prevkv: true } as object)],
     ['must be an integer of 1 or more, not 0', () => client.put('key', '', { ttlSeconds: 0 })],
     ['must be an integer of 1 or more, not 1.5', () => putIfAbsent(client, 'key', '', { ttlSeconds: 1.5 })],
     ['did you mean "ttlSeconds"', () => putIfAbsent(client, 'key', '', { ttl: 5 } as object)],

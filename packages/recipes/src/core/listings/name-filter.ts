@@ -68,7 +68,7 @@ export class NamedList<T> {
    */
   constructor(field: string, noun: string, queryOf: (selection: Selection, client: Namespace) => ListQuery<T>) {
     this.#listTable = new OperationTable(`${field}.list`, filterRules);
-    this.#watchTable = new OptionTable(`${field}.watch`, filterRules, 'reject');
+    this.#watchTable = new OptionTable(`${field}.watch`, filterRules);
     this.#noun = noun;
     this.#queryOf = queryOf;
   }

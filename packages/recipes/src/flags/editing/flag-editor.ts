@@ -111,11 +111,14 @@ export const importRules: Rules<Authorship & FlagImportOptions> = {
 
 const aText = rule('a text', (value) => typeof value === 'string');
 /** Rejects misspelt fields. The schema of flagd checks the values. */
-const definitionTable = new OptionTable<FlagDefinition>(
-  'a flag',
-  { state: anything, description: aText, variants: anything, defaultVariant: anything, targeting: anything, metadata: anything },
-  'reject',
-);
+const definitionTable = new OptionTable<FlagDefinition>('a flag', {
+  state: anything,
+  description: aText,
+  variants: anything,
+  defaultVariant: anything,
+  targeting: anything,
+  metadata: anything,
+});
 /** Number of faults that the message of an error names. */
 const faultsMax = 10;
 

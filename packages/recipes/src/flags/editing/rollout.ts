@@ -42,25 +42,24 @@ export interface RolloutOptions {
 }
 
 // Both tables reject unknown names, because a misspelt one would turn the flag on for more users.
-const rolloutTable = new OptionTable<RolloutOptions>(
-  'rollout',
-  {
-    users: rule(
-      "a list of texts, such as ['ada'], because a targetingKey is text",
-      (value) => Array.isArray(value) && value.every((user) => typeof user === 'string'),
-    ),
-    when: anything,
-    percent: anything,
-    splitBy: rule('the name of an attribute', (value) => typeof value === 'string' && value !== ''),
-    values: rule('an object with the fields on and off', (value) => Object(value).on !== undefined && Object(value).off !== undefined),
-  },
-  'reject',
-);
-const attributeTestTable = new OptionTable<AttributeTest>(
-  'a test of an attribute',
-  { not: anything, contains: anything, startsWith: anything, endsWith: anything, atLeast: anything, below: anything },
-  'reject',
-);
+const rolloutTable = new OptionTable<RolloutOptions>('rollout', {
+  users: rule(
+    "a list of texts, such as ['ada'], because a targetingKey is text",
+    (value) => Array.isArray(value) && value.every((user) => typeof user === 'string'),
+  ),
+  when: anything,
+  percent: anything,
+  splitBy: rule('the name of an attribute', (value) => typeof value === 'string' && value !== ''),
+  values: rule('an object with the fields on and off', (value) => Object(value).on !== undefined && Object(value).off !== undefined),
+});
+const attributeTestTable = new OptionTable<AttributeTest>('a test of an attribute', {
+  not: anything,
+  contains: anything,
+  startsWith: anything,
+  endsWith: anything,
+  atLeast: anything,
+  below: anything,
+});
 
 /** Sum of the two weights. A user's place in this range depends neither on the weights nor on their sum. */
 const total = 10_000;

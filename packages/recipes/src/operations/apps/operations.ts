@@ -39,7 +39,7 @@ const changedAreas: Readonly<Partial<Record<ChangeKind, readonly Area[]>>> = {
 };
 
 const listTable = new OperationTable<NameFilter & CallOptions>('apps.list', filterRules);
-const watchTable = new OptionTable<NameFilter>('apps.watch', filterRules, 'reject');
+const watchTable = new OptionTable<NameFilter>('apps.watch', filterRules);
 
 /**
  * Applications, as the records of their processes show them. A process belongs to the `application` of its identity. If that is only

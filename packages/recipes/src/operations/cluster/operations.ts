@@ -19,7 +19,7 @@ const pollMs = 2_000;
 const leaseTable = new OperationTable<LeaseListOptions>('cluster.leases', {
   limit: either(wholeNumber(0), oneOf(Number.POSITIVE_INFINITY)),
 });
-const watchTable = new OptionTable<Pick<RequestOptions, 'deadlineMs'>>('cluster.watch', { deadlineMs: aPositiveNumber }, 'reject');
+const watchTable = new OptionTable<Pick<RequestOptions, 'deadlineMs'>>('cluster.watch', { deadlineMs: aPositiveNumber });
 
 /**
  * Members, alarms and leases of the cluster.

@@ -108,9 +108,9 @@ const progressRules = { revision: anything };
 
 const tables = {
   get: new OperationTable<RevealOptions & CallOptions>('config.get', revealRules),
-  watchOne: new OptionTable<RevealOptions>('config.watchOne', revealRules, 'reject'),
+  watchOne: new OptionTable<RevealOptions>('config.watchOne', revealRules),
   why: new OperationTable<RevealOptions & CallOptions>('config.why', revealRules),
-  watchWhy: new OptionTable<RevealOptions>('config.watchWhy', revealRules, 'reject'),
+  watchWhy: new OptionTable<RevealOptions>('config.watchWhy', revealRules),
   check: new OperationTable<SettingCheckOptions>('config.check', { isText: aBoolean, ifRevision: aRevision, secret: aBoolean }),
   set: new OperationTable<SettingSetOptions>('config.set', { ...unsetRules, isText: aBoolean, secret: aBoolean }),
   unset: new OperationTable<SettingUnsetOptions>('config.unset', unsetRules),
@@ -119,14 +119,10 @@ const tables = {
   }),
   import: new OperationTable<SettingsImportOptions>('config.import', { ...authorshipRules, ...fileRules, preview: aBoolean }),
   history: new OperationTable<HistoryOptions & CallOptions>('config.history', historyRules),
-  watchHistory: new OptionTable<HistoryOptions>('config.watchHistory', historyRules, 'reject'),
+  watchHistory: new OptionTable<HistoryOptions>('config.watchHistory', historyRules),
   progress: new OperationTable<ProgressOptions & CallOptions>('config.progress', progressRules),
-  watchProgress: new OptionTable<ProgressOptions>('config.watchProgress', progressRules, 'reject'),
-  wait: new OptionTable<ProgressWaitOptions>(
-    'config.wait',
-    { ...progressRules, timeoutMs: shared.timeoutMs, signal: shared.signal },
-    'reject',
-  ),
+  watchProgress: new OptionTable<ProgressOptions>('config.watchProgress', progressRules),
+  wait: new OptionTable<ProgressWaitOptions>('config.wait', { ...progressRules, timeoutMs: shared.timeoutMs, signal: shared.signal }),
 };
 
 const serviceList = new NamedList<Directory>('config', 'a service', (selection) => ({

@@ -59,11 +59,13 @@ export interface ConfiguredServices extends Listing {
 
 export type Directory = Omit<ConfiguredServices, keyof Listing>;
 
-const targetTable = new OptionTable<SettingsNames>(
-  'the target',
-  { layer: anything, environment: anything, service: anything, instance: anything, subject: anything },
-  'reject',
-);
+const targetTable = new OptionTable<SettingsNames>('the target', {
+  layer: anything,
+  environment: anything,
+  service: anything,
+  instance: anything,
+  subject: anything,
+});
 
 export function toPlace(target: SettingsTarget): LayerAddress {
   if (typeof target === 'string') return toPlace({ service: target });

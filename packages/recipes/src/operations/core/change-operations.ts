@@ -28,7 +28,7 @@ export interface ChangeFilter extends HistoryOptions {
 
 const filterRules = { ...historyRules, kind: anything, subject: anything };
 const listTable = new OperationTable<ChangeFilter & CallOptions>('changes.list', filterRules);
-const watchTable = new OptionTable<ChangeFilter>('changes.watch', filterRules, 'reject');
+const watchTable = new OptionTable<ChangeFilter>('changes.watch', filterRules);
 
 /**
  * Changes that people have made to any recipe.

@@ -1,7 +1,7 @@
 /** Shared by the trials of settings and the staged rollouts of flags: the options, the soak, and the object that shows the progress. */
 
 import type { Feed, Namespace } from '@conclave/sdk';
-import { type LiveValue, pause } from '@conclave/sdk/internal';
+import { handedOut, type LiveValue, pause } from '@conclave/sdk/internal';
 import { invalidArgument } from '../../core/errors.ts';
 import { failureWithin } from '../../core/failure-reason.ts';
 import { authorshipRules } from '../../core/journal/journal.ts';
@@ -134,7 +134,7 @@ export async function soak<State extends StagedState>(
     if (signal.aborted) return null;
     if (isOver) state.set({ ...state.value, phase: 'checking' });
     const limits = { subject: 'the check of a stage', timeLimitMs: checkTimeLimitMs, signal };
-    const failure = check && (await failureWithin(client, (own) => check({ stage, signal: own }), limits));
+    const failure = check && (await failureWithin(client, (own) => check(handedOut({ stage, signal: own })), limits));
     if (failure) return failure;
   }
   return null;

@@ -53,7 +53,7 @@ const retryMs = 3_000;
 /** Interval at which a feed looks for waits that have become long. */
 const refreshMs = 5_000;
 
-const watchTable = new OptionTable<Pick<RequestOptions, 'deadlineMs'>>('doctor.watch', { deadlineMs: aPositiveNumber }, 'reject');
+const watchTable = new OptionTable<Pick<RequestOptions, 'deadlineMs'>>('doctor.watch', { deadlineMs: aPositiveNumber });
 
 /**
  * Examines the cluster and all recipes.

@@ -38,7 +38,7 @@ export interface ElectionList extends Listing, Absences {
 }
 
 const listTable = new OperationTable<NameFilter & QueueFilter & CallOptions>('leaders.list', waitlistFilterRules);
-const watchTable = new OptionTable<NameFilter & QueueFilter>('leaders.watch', waitlistFilterRules, 'reject');
+const watchTable = new OptionTable<NameFilter & QueueFilter>('leaders.watch', waitlistFilterRules);
 const deposeTable = new OperationTable<RemoveOptions>('leaders.depose', removeRules);
 
 /**

@@ -94,9 +94,9 @@ const flagHistoryRules = { ...historyRules, name: anything };
 
 const tables = {
   list: new OperationTable<FlagFilter & CallOptions>('flags.list', flagFilterRules),
-  watch: new OptionTable<FlagFilter>('flags.watch', flagFilterRules, 'reject'),
+  watch: new OptionTable<FlagFilter>('flags.watch', flagFilterRules),
   history: new OperationTable<FlagHistoryOptions & CallOptions>('flags.history', flagHistoryRules),
-  watchHistory: new OptionTable<FlagHistoryOptions>('flags.watchHistory', flagHistoryRules, 'reject'),
+  watchHistory: new OptionTable<FlagHistoryOptions>('flags.watchHistory', flagHistoryRules),
   edit: new OperationTable<FlagChangeOptions>('a change of a flag', editRules),
   setRules: new OperationTable<ChangeOptions & FlagRulesOptions>('flags.setRules', { ...editRules, preview: aBoolean }),
   rollBack: new OperationTable<FlagChangeOptions & FlagRollBackOptions>('flags.rollBack', { ...editRules, to: aRevision }),

@@ -120,10 +120,10 @@ const pageRules = { after: anything, limit: limitRule };
 const versionRules = { reveal: anything, limit: limitRule, sinceCreation: anything };
 const tables = {
   tree: new OperationTable<KeyPageOptions & CallOptions>('keys.tree', pageRules),
-  watchTree: new OptionTable<KeyPageOptions>('keys.watchTree', pageRules, 'reject'),
+  watchTree: new OptionTable<KeyPageOptions>('keys.watchTree', pageRules),
   search: new OperationTable<KeySearchOptions>('keys.search', { ...pageRules, prefix: anything, values: anything, onProgress: aFunction }),
   history: new OperationTable<KeyHistoryOptions & CallOptions>('keys.history', versionRules),
-  watchHistory: new OptionTable<KeyHistoryOptions>('keys.watchHistory', versionRules, 'reject'),
+  watchHistory: new OptionTable<KeyHistoryOptions>('keys.watchHistory', versionRules),
   deleted: new OperationTable<Pick<KeyPageOptions, 'limit'> & CallOptions>('keys.deleted', { limit: limitRule }),
   edit: new OperationTable<KeyEditOptions>('a change of a key', { ifRevision: aRevision }),
 };

@@ -56,7 +56,7 @@ export const lockChanges: ChangeSource = {
 };
 
 const listTable = new OperationTable<NameFilter & QueueFilter & CallOptions>('locks.list', waitlistFilterRules);
-const watchTable = new OptionTable<NameFilter & QueueFilter>('locks.watch', waitlistFilterRules, 'reject');
+const watchTable = new OptionTable<NameFilter & QueueFilter>('locks.watch', waitlistFilterRules);
 const releaseTable = new OperationTable<RemoveOptions>('locks.release', removeRules);
 
 /**

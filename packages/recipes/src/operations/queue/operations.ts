@@ -146,7 +146,7 @@ const slowMs = 300_000;
 const longPauseMs = 900_000;
 
 const listTable = new OperationTable<NameFilter & CallOptions>('queues.list', filterRules);
-const watchTable = new OptionTable<NameFilter>('queues.watch', filterRules, 'reject');
+const watchTable = new OptionTable<NameFilter>('queues.watch', filterRules);
 const itemRules: Rules<QueueItemFilter> = {
   state: oneOf('waiting', 'delayed', 'running', 'dead'),
   after: rule('the field next of an earlier page', (value) => typeof value === 'string'),
@@ -154,7 +154,7 @@ const itemRules: Rules<QueueItemFilter> = {
   reveal: aBoolean,
 };
 const itemsTable = new OperationTable<QueueItemFilter & CallOptions>('queues.items', itemRules);
-const watchItemsTable = new OptionTable<QueueItemFilter>('queues.watchItems', itemRules, 'reject');
+const watchItemsTable = new OptionTable<QueueItemFilter>('queues.watchItems', itemRules);
 const resumeTable = new OperationTable<QueueResumeOptions>('queues.resume', { ...authorshipRules, ifRevision: aRevision });
 const deadLetterTable = new OperationTable<DeadLetterOptions>('a change of dead letters', { ...authorshipRules, ids: anything });
 

@@ -63,9 +63,9 @@ const listRules = {
 
 const tables = {
   list: new OperationTable<ServiceListOptions & CallOptions>('services.list', listRules),
-  watch: new OptionTable<ServiceListOptions>('services.watch', listRules, 'reject'),
+  watch: new OptionTable<ServiceListOptions>('services.watch', listRules),
   get: new OperationTable<ServiceOptions & CallOptions>('services.get', { layout: aLayout }),
-  watchOne: new OptionTable<ServiceOptions>('services.watchOne', { layout: aLayout }, 'reject'),
+  watchOne: new OptionTable<ServiceOptions>('services.watchOne', { layout: aLayout }),
   override: new OperationTable<OverrideOptions>('a change of an instance', { layout: aLayout, ifRevision: aRevision, ...authorshipRules }),
 };
 
