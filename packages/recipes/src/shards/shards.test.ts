@@ -250,7 +250,7 @@ scenario(
     expect(team.started.length).toBeGreaterThanOrEqual(2 * 5);
     expect(team.started.length).toBeLessThanOrEqual(2 * 6);
     expect(team.started.every(({ signal }) => signal.aborted)).toBe(true);
-    expect(group.state.issues).toMatchObject([
+    expect(group.state.issues.toSorted((one, other) => `${one.item}`.localeCompare(`${other.item}`))).toMatchObject([
       { code: 'body-failed', item: 'returns', message: expect.stringContaining('returned before its signal aborted') },
       { code: 'body-failed', item: 'throws', message: expect.stringContaining('no database') },
     ]);
