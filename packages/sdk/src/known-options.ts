@@ -6,6 +6,11 @@ import { invalidArgument } from './errors/conclave-error.ts';
  * The known options of a function. Refuses others with `invalid-argument`.
  *
  * @hidden
+ * @example
+ * ```ts
+ * const known = new KnownOptions<{ readonly size?: number }>('openPool', { size: true });
+ * console.log(known.check({ size: 5 }).size); // 5
+ * ```
  */
 export class KnownOptions<Options extends object> extends KnownNames<Options> {
   protected override refusal(message: string): Error {
