@@ -8,10 +8,10 @@ import { type Bucket, bucketKey, drained, type Rate, readBucket, usedAt } from '
 const creditMs = 1_000;
 
 /** Call of `take`. */
-interface Wish {
+export interface Wish {
   readonly amount: number;
-  /** Monotonic time at which it gives up. */
-  readonly until: number;
+  /** Returns how much longer it can be expected to wait. */
+  patienceMs(): number;
 }
 
 /** Tokens that the store has recorded before their use. */
@@ -113,11 +113,11 @@ export class Ledger {
     if (reservation !== undefined) this.#reservation = { amount: reservation.amount, dueAt: Math.max(reservation.dueAt, at) };
   }
 
-  #reserve({ amount, until }: Wish, used: number): Reservation | undefined {
+  #reserve({ amount, patienceMs }: Wish, used: number): Reservation | undefined {
     const { limit, perMs } = this.#rate;
     const delayMs = ((used + amount - limit) * perMs) / limit;
     const dueAt = this.#client.runtime.monotonic() + delayMs;
-    return delayMs <= 0 || dueAt < until ? { amount, dueAt } : undefined;
+    return delayMs <= 0 || delayMs < patienceMs() ? { amount, dueAt } : undefined;
   }
 
   #reservationFor(amount: number): Reservation | undefined {

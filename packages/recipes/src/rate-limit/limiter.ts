@@ -6,7 +6,7 @@ import { Lifetime } from '../core/lifetime.ts';
 import { callTimeoutMs, requestOf } from '../core/options.ts';
 import { later } from '../core/time.ts';
 import { drained, type Rate } from './bucket.ts';
-import { Ledger } from './ledger.ts';
+import { Ledger, type Wish } from './ledger.ts';
 import { SlidingWindow } from './sliding-window.ts';
 
 /** Time after which an unanswered report means that the store is down. Also limits the last report. */
@@ -29,10 +29,7 @@ export interface LimiterSettings extends Rate {
   readonly isStrict: boolean;
 }
 
-interface Waiter {
-  readonly amount: number;
-  /** Monotonic time at which it gives up. */
-  readonly until: number;
+interface Waiter extends Wish {
   resolve(): void;
   reject(error: unknown): void;
 }
@@ -83,7 +80,7 @@ export class Limiter {
     }
     const isImpatient = timeoutMs === 0;
     const start = (resolve: () => void, reject: Waiter['reject']): (() => void) => {
-      const waiter = { amount, until: this.#client.runtime.monotonic() + (timeoutMs ?? Number.POSITIVE_INFINITY), resolve, reject };
+      const waiter = { amount, patienceMs: this.#patienceOf(timeoutMs, signal), resolve, reject };
       this.#waiters.add(waiter);
       if (isImpatient) this.#impatient.add(waiter);
       if (this.#waiters.size === 1 || isImpatient) this.#serve();
@@ -113,6 +110,17 @@ export class Limiter {
     await this.#reporting;
     // The bound allows for a batch that a process never reports, so a failure is ignored.
     if (wasSynced && this.#ledger.unreported > 0) await this.#ledger.report({ deadlineMs: patienceMs }).catch(() => undefined);
+  }
+
+  /** A signal may abort at any time, and waste the reservation. So such a call is expected to wait only as long again as it has waited. */
+  #patienceOf(timeoutMs: number | undefined, signal: AbortSignal | undefined): () => number {
+    const { runtime } = this.#client;
+    const startedAt = runtime.monotonic();
+    return () => {
+      const waitedMs = runtime.monotonic() - startedAt;
+      const leftMs = (timeoutMs ?? Number.POSITIVE_INFINITY) - waitedMs;
+      return signal === undefined ? leftMs : Math.min(leftMs, waitedMs);
+    };
   }
 
   /** Returns whether the batch and the bucket have room for the waiters too, who then wait only for the store to record their tokens. */

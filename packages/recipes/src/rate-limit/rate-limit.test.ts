@@ -153,12 +153,24 @@ test.for([
   const fleet = [];
   for (let at = 0; at < 12; at++) fleet.push(await c.run(rateLimit(await c.client(), 'sms', { limit: 5, perMs: 60_000 })));
   let granted = 0;
-  for (let second = 0; second < 300; second += 2) {
+  for (let second = 0; second < 300; second += 10) {
     for (const limit of fleet) void Promise.allSettled([limit.take(1, optionsOf(abortLater)).then(() => granted++)]);
-    await c.advance(2_000);
+    await c.advance(10_000);
   }
   expect(granted).toBeGreaterThanOrEqual(27);
   expect(granted).toBeLessThanOrEqual(30);
+});
+
+test('gives a call with a signal its turn among others that wait without one', async () => {
+  await using c = await cluster({ size: 1 });
+  const fleet = [];
+  for (let at = 0; at < 6; at++) fleet.push(await c.run(rateLimit(await c.client(), 'sms', { limit: 1, perMs: 10_000 })));
+  const loop = async (limit: RateLimit): Promise<void> => {
+    for (;;) await limit.take();
+  };
+  for (const limit of fleet.slice(1)) loop(limit).catch(() => undefined);
+  await c.advance(30_000);
+  await expect(c.run(fleet[0]!.take(1, { signal: new AbortController().signal }), { deadlineMs: 180_000 })).resolves.toBeUndefined();
 });
 
 test('counts the token of a script that dies at once', async () => {
