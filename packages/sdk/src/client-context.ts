@@ -89,6 +89,8 @@ export interface ClientContext {
    * @param hasTimeout - whether that wait ends by itself. `drain` then cancels it only at its own time limit
    */
   readonly addWork?: (name: string, stop: () => void, cancel?: () => void, hasTimeout?: boolean) => () => void;
+  /** Adds a write that `client.drain()` waits for, until the returned function is called. */
+  addWrite(name: string): () => void;
   /**
    * Whether the client has just returned from an outage, and holds back its watches until its leases are renewed. Reads that can wait
    * should do so too. Missing before 0.3.0.
@@ -173,6 +175,7 @@ export function contextOf(
     metrics: engine.meter?.metrics,
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
     addWork: (name, stop, cancel, hasTimeout) => work.add(stop, name, cancel, hasTimeout),
+    addWrite: (name) => work.addWrite(name),
     async readable(options) {
       readableOptions.check(options);
       const { username } = engine;

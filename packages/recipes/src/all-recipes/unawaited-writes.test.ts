@@ -1,4 +1,5 @@
 // Tests of writes that nobody awaits when their client shuts down, in virtual time.
+import { lock } from '@conclave/recipes';
 import { counter, latch, queue } from '@conclave/recipes/kit';
 import type { Client } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
@@ -33,6 +34,30 @@ describe.each(Object.entries(writers))('%s', (_, open) => {
     await c.run(client.drain().then(() => client.close()));
     const { count } = await c.run(open(await c.client()));
     expect(await c.run(count())).toBe(100);
+  });
+
+  test('does not keep the drain from ending if further calls overlap', async () => {
+    await using c = await cluster({ size: 1, delayMs: [10, 10] });
+    const client = await c.client();
+    const { write } = await c.run(open(client));
+    const loop = async (): Promise<void> => {
+      for (;;) await write(0);
+    };
+    for (const delayMs of [0, 7, 13]) c.runtime.timer(delayMs, () => void loop().catch(() => undefined));
+    await c.advance(200);
+    await expect(c.run(client.drain({ timeoutMs: 5_000 }))).resolves.toBeUndefined();
+  });
+
+  test('is waited for if a body makes it during the drain', async () => {
+    await using c = await cluster({ size: 1 });
+    const client = await c.client();
+    const { write } = await c.run(open(client));
+    void lock(client, 'job', async () => {
+      await new Promise<void>((resolve) => c.runtime.timer(1_000, resolve));
+      for (let at = 0; at < 100; at++) void write(at);
+    });
+    await c.run(client.drain().then(() => client.close()));
+    expect(await c.run((await c.run(open(await c.client()))).count())).toBe(100);
   });
 
   test('is named by a drain that takes too long', async () => {

@@ -34,7 +34,7 @@ export function waitBeforeDrained(
 
 /** Makes `client.drain()` wait for a write, which its caller may not await. */
 export function writtenBeforeDrained<T>(client: Namespace, name: string, write: Promise<T>): Promise<T> {
-  return write.finally(beforeDrained(client, name));
+  return write.finally(client.context?.addWrite(name));
 }
 
 function nothing(): void {}

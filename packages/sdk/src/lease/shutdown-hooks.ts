@@ -24,6 +24,8 @@ export class ShutdownHooks {
   readonly #engine: Engine;
   /** An array, because V8 chains the outgrown tables of a busy Set, which keeps removed entries alive through minor collections. */
   readonly #hooks: ShutdownHook[] = [];
+  /** Writes under way, oldest first. */
+  readonly #writes = new Set<Pick<ShutdownHook, 'name' | 'number'>>();
   readonly #waiters = new Set<() => void>();
   #added = 0;
   #isShuttingDown = false;
@@ -54,6 +56,16 @@ export class ShutdownHooks {
     };
   }
 
+  /** Adds a write. One that begins after all hooks are removed is not waited for, because a stream of writes might never pause. */
+  addWrite(name: string): () => void {
+    const write = { name, number: this.#added++ };
+    this.#writes.add(write);
+    return () => {
+      this.#writes.delete(write);
+      for (const review of this.#waiters) review();
+    };
+  }
+
   /**
    * Calls each hook once, also those that are added later, and waits until all are removed. Hooks that only wait are cancelled at the
    * deadline. Those without a timeout of their own are cancelled earlier, once only waiting hooks have been left for 3 s.
@@ -74,9 +86,13 @@ export class ShutdownHooks {
           timer = undefined;
           for (const { cancel, hasTimeout } of [...this.#hooks]) if (!hasTimeout) cancel?.();
         };
+        /** Number of the first write that began after all hooks were removed. */
+        let lateFrom: number | undefined;
         const review = (): void => {
-          if (this.isEmpty) resolve();
-          else if (this.#areAllWaiting) timer ??= this.#engine.runtime.timer(waitGraceMs, cancelEndlessWaits);
+          lateFrom = this.isEmpty ? (lateFrom ?? this.#added) : undefined;
+          const [oldest] = this.#writes;
+          if (lateFrom !== undefined && (oldest === undefined || oldest.number >= lateFrom)) resolve();
+          else if (!this.isEmpty && this.#areAllWaiting) timer ??= this.#engine.runtime.timer(waitGraceMs, cancelEndlessWaits);
           else {
             timer?.cancel();
             timer = undefined;
@@ -90,9 +106,12 @@ export class ShutdownHooks {
         };
       },
       (signal) => {
-        if (signal === undefined && this.#areAllWaiting) return this.#cancelWaits();
+        if (signal === undefined && this.#areAllWaiting) {
+          this.#cancelWaits();
+          if (this.#writes.size === 0) return;
+        }
         giveUp(
-          inOrder().map(({ name }) => name),
+          [...inOrder(), ...this.#writes].map(({ name }) => name),
           signal,
         );
       },
