@@ -20,9 +20,9 @@ export const counterMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/recipes/src/counter/ids.ts',
-        find: 'targets: [target], plan',
+        find: 'targets: [target, mark], plan',
         replace:
-          'targets: [target], guarded: [], plan: (now) => { const writes = plan(now); (now.keys as Map<string, unknown>).clear(); return writes; }',
+          'targets: [target, mark], guarded: [], plan: (now) => { const writes = plan(now); (now.keys as Map<string, unknown>).clear(); return writes; }',
       },
     ],
     finders: [simulatedWith('ids', 20)],

@@ -1,4 +1,5 @@
 import { counter, ids } from '@conclave/recipes/kit';
+import { operations } from '@conclave/recipes/operations';
 import { type Middleware, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { onEveryTarget } from '@conclave/testkit/vitest';
@@ -149,11 +150,25 @@ test('refuses ids after their key went back, until it is raised', async () => {
   await c.advance(1_000);
   await expect(c.run(orders.next())).rejects.toMatchObject(wentBack);
   expect((await c.run(client.get(stored)))?.value).toBe('10');
-  // The reservation of a process that has noticed nothing is no raise.
-  await c.run((await ids(client, 'orders', { batch: 10 })).next());
+  await expect(c.run((await ids(client, 'orders')).next())).rejects.toMatchObject(wentBack);
   await expect(c.run(orders.next())).rejects.toMatchObject(wentBack);
   await c.run(client.put(stored, '5000'));
   expect(await c.run(orders.next())).toBe(5_001);
+});
+
+test('takes the write-back of another process for no raise', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const fleet = [await ids(client, 'orders', { batch: 1 }), await ids(await c.client(), 'orders', { batch: 1 })];
+  for (const orders of [...fleet, fleet[1]!]) await c.run(orders.next());
+  await c.advance(1_000);
+  await c.run(client.put('conclave/ids/1/orders/reserved', '0'));
+  // Each has one id in reserve.
+  for (const orders of fleet) await c.run(orders.next());
+  for (const orders of [...fleet, ...fleet]) await expect(c.run(orders.next())).rejects.toMatchObject({ code: 'ids-went-back' });
+  await c.run(operations(client).counters.raise('orders', 100));
+  expect(await c.run(fleet[0]!.next())).toBe(101);
+  expect(await c.run(operations(client).counters.list())).toMatchObject({ ids: [{ name: 'orders' }], problems: [] });
 });
 
 test('refuses wrong arguments of counters and ids before anything is written', async () => {

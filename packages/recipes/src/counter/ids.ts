@@ -1,4 +1,4 @@
-import { ConclaveError, isRetryable, type KeyValue, type Namespace, retry } from '@conclave/sdk';
+import { ConclaveError, isRetryable, type Namespace, retry } from '@conclave/sdk';
 import { waitUntil, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
@@ -8,7 +8,7 @@ import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
 import { aBoolean, callRules, callTimeoutMs, OptionTable, requestOf, wholeNumber } from '../core/options.ts';
 import { afterConflict } from '../core/time.ts';
 import type { CounterCallOptions } from './counter.ts';
-import { idsKey, valueIn, valueMax } from './layout.ts';
+import { idsKey, idsLossKey, valueIn, valueMax } from './layout.ts';
 
 export interface IdsOptions {
   /** Number of ids that one write reserves, from 1 to 1,000,000,000. Processes may differ in it. Default: 1,000. */
@@ -76,12 +76,6 @@ interface Waiter {
   reject(error: unknown): void;
 }
 
-interface Stored {
-  readonly reserved: number;
-  /** Number of writes of the key. */
-  readonly version: number;
-}
-
 /** Ids that a process has reserved and not yet returned. */
 class ReservedIds {
   readonly #client: Namespace;
@@ -95,8 +89,6 @@ class ReservedIds {
   /** Set after a failure, so that ids that are left do not each cause a failing call. */
   #hasFailed = false;
   #trouble: unknown;
-  /** Last known state of the key, from when it went back until it is raised. */
-  #loss: Stored | undefined;
 
   constructor(client: Namespace, name: string, batch: number) {
     this.#client = client;
@@ -160,46 +152,41 @@ class ReservedIds {
 
   async #reserve(): Promise<void> {
     const target = idsKey(this.#name);
-    let first = 0;
-    let last = 0;
+    const mark = idsLossKey(this.#name);
+    let range: { readonly next: number; readonly last: number } | undefined;
     const plan = ({ keys }: Snapshot): Writes => {
-      const reserved = valueIn(keys.get(target));
-      const version = Number((keys.get(target) as KeyValue | undefined)?.version ?? 0);
-      if (reserved < this.#highest) {
+      const stored = keys.get(target);
+      const reserved = valueIn(stored);
+      const isMarked = stored !== undefined && stored.modRevision === keys.get(mark)?.modRevision;
+      range = undefined;
+      if (isMarked || reserved < this.#highest) {
         // Other processes may have got the ids that are left here.
         this.#ranges.length = 0;
         this.#left = 0;
-        this.#loss = { reserved, version };
-        return new Map([[target, `${this.#highest}`]]);
+        return new Map(
+          reserved < this.#highest
+            ? [
+                [target, `${this.#highest}`],
+                [mark, ''],
+              ]
+            : [],
+        );
       }
-      if (this.#loss !== undefined && !this.#wasRaised(this.#loss, { reserved, version })) {
-        this.#loss = { reserved, version };
-        return new Map();
-      }
-      this.#loss = undefined;
-      first = reserved + 1;
-      if (first > valueMax) throw recipeError('counter-overflow', `all ids of "${this.#name}" up to ${valueMax} are used`);
-      last = Math.min(valueMax, first - 1 + this.#batch * Math.max(1, Math.ceil(this.#waiters.size / this.#batch)));
+      if (reserved >= valueMax) throw recipeError('counter-overflow', `all ids of "${this.#name}" up to ${valueMax} are used`);
+      const last = Math.min(valueMax, reserved + this.#batch * Math.max(1, Math.ceil(this.#waiters.size / this.#batch)));
+      range = { next: reserved + 1, last };
       return new Map([[target, `${last}`]]);
     };
     const onConflict = (conflicts: number): Promise<void> => afterConflict(this.#client.runtime, conflicts);
-    const swap = { subject: `the ids "${this.#name}"`, onConflict, targets: [target], plan };
-    const revision = await compareAndSwap(etcdStore(this.#client), swap);
-    if (this.#loss !== undefined) {
-      if (revision > 0n) this.#loss = { reserved: this.#highest, version: this.#loss.version + 1 };
+    await compareAndSwap(etcdStore(this.#client), { subject: `the ids "${this.#name}"`, onConflict, targets: [target, mark], plan });
+    if (range === undefined) {
       const message =
         `the ids "${this.#name}" went back, by a restore or a change of their key, and would repeat: ` +
-        'raise them well above the highest id in use with "conclave counters raise"';
+        'run "conclave counters raise NAME NUMBER" with a number well above the highest id in use';
       throw recipeError('ids-went-back', message);
     }
-    this.#ranges.push({ next: first, last });
-    this.#left += last - first + 1;
-    this.#highest = last;
-  }
-
-  /** The key does not say who wrote it. A rise of one batch for each write comes from processes that have not noticed the loss. */
-  #wasRaised(before: Stored, now: Stored): boolean {
-    const rise = now.reserved - before.reserved;
-    return now.reserved > Math.max(before.reserved, this.#highest) && rise !== (now.version - before.version) * this.#batch;
+    this.#ranges.push(range);
+    this.#left += range.last - range.next + 1;
+    this.#highest = range.last;
   }
 }

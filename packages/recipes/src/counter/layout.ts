@@ -16,6 +16,14 @@ export function idsKey(name: string): string {
   return `${idsRoot}${namePart(name)}/reserved`;
 }
 
+/**
+ * Returns the key that a process writes together with {@link idsKey} when the ids went back. No ids are handed out while both keys have
+ * the same revision, so any later write of the number counts as its raise.
+ */
+export function idsLossKey(name: string): string {
+  return `${idsRoot}${namePart(name)}/went-back`;
+}
+
 /** Parses the decimal text of a safe integer. */
 export function parseValue(text: string): number {
   if (/^(0|-?[1-9]\d{0,15})$/.test(text) && Number.isSafeInteger(Number(text))) return Number(text);
