@@ -72,6 +72,14 @@ test.for<[string, () => unknown, string | null]>([
   expect(verdict).toMatchObject({ state: reason === null ? 'passing' : 'failing', reason });
 });
 
+test('the context of a health check can stand for the options of a call', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const instance = await c.run(register(client, 'cart', { address: '10.0.0.1:80', health: (context) => client.get('a', context) }));
+  await c.advance(1_000);
+  expect(instance.state).toBe('up');
+});
+
 test('a health check that hangs has one subscription at a time, and none after the end', async () => {
   await using c = await cluster({ size: 1 });
   const counts = { open: 0, most: 0, all: 0 };

@@ -73,7 +73,7 @@ export async function lastingFailure(
   const subject = `the health check of the instance at ${withoutLogin(address)}`;
   for (let attempt = 1; !signal.aborted; attempt++) {
     const limits = { subject, timeLimitMs: Math.max(1, Math.min(timeLimitMs, leftMs())), signal };
-    const failure = await failureWithin(client, (own) => callCheck(check, handedOut({ address, signal: own })), limits);
+    const failure = await failureWithin(client, (own) => callCheck(check, { address, signal: own }), limits);
     if (failure === null || attempt >= failureThreshold || leftMs() <= pauseMs) return failure;
     await pause(client, pauseMs, signal);
   }
@@ -81,7 +81,7 @@ export async function lastingFailure(
 }
 
 function callCheck(check: HealthCheck, context: HealthContext): unknown {
-  return typeof check === 'string' ? request(check, context) : check(context);
+  return typeof check === 'string' ? request(check, context) : check(handedOut(context));
 }
 
 /** Uses a new connection each time, as a new caller would. Not `fetch`, whose dispatcher may lead to a proxy or another instance. */
