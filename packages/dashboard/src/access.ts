@@ -1,4 +1,5 @@
 import { createHash, timingSafeEqual } from 'node:crypto';
+import { verdictOf } from '@conclave/sdk/internal';
 import type { Session } from './hub.ts';
 import type { Login, Logins } from './login/logins.ts';
 import { invalidOption, Refusal } from './refusal.ts';
@@ -148,7 +149,7 @@ export class Access<Context> {
   }
 
   async #authorize(request: Request, context: Context): Promise<DashboardUser> {
-    const user = await this.#options.authorize?.(request, context);
+    const user = (await verdictOf(await this.#options.authorize?.(request, context), () => [])) as DashboardUser | undefined;
     if (!user)
       throw new Refusal(401, 'unauthorized', 'you may not use this dashboard: sign in to the application, then load the page again');
     if (typeof user.name !== 'string' || user.name === '')

@@ -5,6 +5,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { captureWarnings, eventually } from '@conclave/testkit';
+import { of } from 'rxjs';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
 import type { FeedRequest } from './feeds.ts';
@@ -60,6 +61,7 @@ describe.each([...routes].map(([name, { need }]) => ({ name, need })))('the rout
     expect(await statusOf(board, name, {})).toBe(401);
     expect(await statusOf(board, name, { 'x-conclave-token': `${token}x` })).toBe(401);
     expect(await statusOf(open({ authorize: () => undefined }), name, withToken)).toBe(401);
+    expect(await statusOf(open({ authorize: () => of(undefined) as never }), name, withToken)).toBe(401);
   });
 
   test('is refused for a foreign host, origin or site', async () => {

@@ -5,7 +5,7 @@ import { onAbort } from './timing/abort.ts';
  * Warns if a user's function outlives its aborted signal by 30 s. Returns a function to call when it has ended.
  *
  * @hidden
- * @param subject - such as `the handler of consume`
+ * @param subject - such as `the body of consume`
  * @param options - Without `signal`, the 30 s start now. `effect` continues the message, such as `so no other run can start`, and makes
  * the warning repeat every minute.
  * @example

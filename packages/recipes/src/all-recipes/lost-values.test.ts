@@ -4,6 +4,7 @@ import { queue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, json } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
+import { of } from 'rxjs';
 import { describe, expect, test } from 'vitest';
 import { z } from 'zod';
 
@@ -37,6 +38,7 @@ describe.each(stores)('%s', (_, store) => {
 
   test('refuses a lost part, with its path', async () => {
     await expect(stored(store, { to: [1, new Map()] })).rejects.toThrow('at to[1], a Map');
+    await expect(stored(store, { price: of(1) })).rejects.toThrow('at price, an Observable');
     await expect(stored(store, { amount: Number.NaN })).rejects.toThrow('at amount, NaN');
     await expect(stored(store, { cart: { toJSON: () => ({ lines: new Set() }) } })).rejects.toThrow('at cart.lines, a Set');
   });

@@ -10,6 +10,7 @@ import { eventually } from '@conclave/testkit';
 import { OFREPApi } from '@openfeature/ofrep-core';
 import { OFREPWebProvider } from '@openfeature/ofrep-web-provider';
 import { OpenFeature, type Provider } from '@openfeature/web-sdk';
+import { of } from 'rxjs';
 import { beforeEach, expect, test, vi } from 'vitest';
 
 let shop: Flags;
@@ -71,7 +72,8 @@ test("OpenFeature's client for servers evaluates single flags, and a large body 
 test('the application decides the context and the flags that callers see', async () => {
   const options: OfrepOptions = {
     context: (given, request) => (request.headers.has('cookie') ? { ...given, targetingKey: 'bob' } : undefined),
-    include: async (name) => name === 'checkout',
+    // An Observable itself would count as true.
+    include: async (name) => of(name === 'checkout') as never,
   };
   expect((await post(options, '')).status).toBe(401);
   expect((await post({ context: () => null as never }, '')).status).toBe(401);

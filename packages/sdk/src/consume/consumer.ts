@@ -201,7 +201,7 @@ export class Consumer {
   async #callBody(delivery: Delivery): Promise<readonly Operation[]> {
     const { engine } = this.#source;
     const { signal } = this.#life;
-    const subject = `the handler of consume with the cursor ${this.#cursor.name}`;
+    const subject = `the body of consume with the cursor ${this.#cursor.name}`;
     const onEnd = warnIfStuck(engine.runtime, subject, { signal });
     try {
       const lists = await valuesOf(await this.#body(delivery, signal), () => [engine.closed]);

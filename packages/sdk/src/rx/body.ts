@@ -78,7 +78,7 @@ export function notGenerator<Given>(given: Given): Given {
 }
 
 /** Tests the shape, because a program may have several copies of rxjs. */
-function isObservable(result: unknown): result is Observable<unknown> {
+export function isObservable(result: unknown): result is Observable<unknown> {
   return (
     typeof result === 'object' && result !== null && 'subscribe' in result && typeof result.subscribe === 'function' && 'pipe' in result
   );

@@ -1,5 +1,6 @@
 import { types } from 'node:util';
 import { isError } from '@conclave/wire';
+import { isObservable } from '../rx/body.ts';
 
 interface Loss {
   /** Path from the value to the part, such as `.to[0]`; empty for the value itself. */
@@ -43,6 +44,7 @@ function lossIn(given: unknown, isConverted = false): Loss | undefined {
     }
     return undefined;
   }
+  if (isObservable(given)) return lost('an Observable');
   const names = Object.keys(given);
   const tag = Object.prototype.toString.call(given).slice('[object '.length, -1);
   // Built-in objects keep their content in slots that JSON does not see.
