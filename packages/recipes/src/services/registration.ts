@@ -17,7 +17,6 @@ import { givenInstance, type InstanceState, type InstanceValues, valueRules } fr
 import type { ServiceLayout } from './layout.ts';
 import { describeHealth, type InstanceDetails, type ServiceIssue } from './records.ts';
 
-/** Rejects unknown names, because the update would not do what it was called for. */
 const changesTable = new OptionTable<Partial<InstanceValues>>('update', valueRules);
 const updateTable = new OptionTable<CallOptions>('update', callRules);
 /** Time limit for announcing that the instance is draining. A process that shuts down has little time. */

@@ -37,7 +37,6 @@ export type Split = (key: string | undefined) => boolean;
 const isTexts = (value: unknown): boolean => [value].flat().every((one) => typeof one === 'string');
 const aShare = rule('a number from 0 to 1, such as 0.05 for 5 %', (value) => typeof value === 'number' && value >= 0 && value <= 1);
 
-/** Rejects unknown names, because a misspelt one would select every instance. */
 const filterTable = OptionTable.nested<InstanceFilter>('select', {
   tags: notNull(rule('text or a list of texts', isTexts)),
   version: notNull(

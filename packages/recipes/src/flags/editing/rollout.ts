@@ -41,7 +41,6 @@ export interface RolloutOptions {
   readonly values?: { readonly on: JsonValue; readonly off: JsonValue } | undefined;
 }
 
-// Both tables reject unknown names, because a misspelt one would turn the flag on for more users.
 const rolloutTable = new OptionTable<RolloutOptions>('rollout', {
   users: rule(
     "a list of texts, such as ['ada'], because a targetingKey is text",
