@@ -17,8 +17,8 @@ export interface OfrepOptions<Incoming = Request> {
    * they must not choose. Default: the context of the request.
    */
   readonly context?: ((given: FlagContext, request: Incoming) => FlagContext | undefined | Promise<FlagContext | undefined>) | undefined;
-  /** Returns whether callers may see a flag. Default: they see the names, values and metadata of all flags, but no rules. */
-  readonly include?: ((name: string) => boolean | Promise<boolean>) | undefined;
+  /** Returns whether callers may see a flag. They get its name, value and metadata, but no rule. `() => true` serves all flags. */
+  readonly include: (name: string) => boolean | Promise<boolean>;
   /** Origins of other sites whose pages may call, such as `https://shop.example`, or `*` for all. Default: none. */
   readonly origins?: readonly string[] | undefined;
 }
@@ -60,12 +60,12 @@ const route = /^[^?#]*?\/ofrep\/v1\/evaluate\/flags(?:\/([^?#]+?))?\/?(?:[?#]|$)
  * ```ts
  * import { ofrepHandler } from '@conclave/recipes/ofrep';
  *
- * const handle = ofrepHandler(await flags(undefined, 'shop', { fixed: { color: 'blue' } }));
+ * const handle = ofrepHandler(await flags(undefined, 'shop', { fixed: { color: 'blue' } }), { include: (name) => name === 'color' });
  * const response = await handle(new Request('http://127.0.0.1/ofrep/v1/evaluate/flags/color', { method: 'POST', body: '{}' }));
  * console.log(await response.text()); // {"key":"color","value":"blue",…
  * ```
  */
-export function ofrepHandler(flags: Flags, options: OfrepOptions = {}): (request: Request) => Promise<Response> {
+export function ofrepHandler(flags: Flags, options: OfrepOptions): (request: Request) => Promise<Response> {
   const checked = checkArguments(flags, options);
   return async (request) => {
     const { method, url, body } = request;
@@ -94,7 +94,7 @@ export function ofrepHandler(flags: Flags, options: OfrepOptions = {}): (request
  */
 export function ofrepListener<Incoming extends IncomingMessage = IncomingMessage>(
   flags: Flags,
-  options: OfrepOptions<Incoming> = {},
+  options: OfrepOptions<Incoming>,
 ): (request: Incoming, response: ServerResponse, next?: () => void) => void {
   const checked = checkArguments(flags, options);
   return (request, response, next) => {
@@ -115,7 +115,11 @@ export function ofrepListener<Incoming extends IncomingMessage = IncomingMessage
 
 function checkArguments<Incoming>(flags: Flags, options: OfrepOptions<Incoming>): OfrepOptions<Incoming> {
   if (typeof flags?.evaluateAll !== 'function') throw invalidArgument('an OFREP handler needs the result of await flags(client, project)');
-  return ofrepTable.check(options) as OfrepOptions<Incoming>;
+  const checked = ofrepTable.check(options) as OfrepOptions<Incoming>;
+  if (checked.include !== undefined) return checked;
+  throw invalidArgument(
+    "an OFREP handler needs the option include, which selects the flags that browsers may see: pass (name) => name.startsWith('web-'), or () => true to serve all",
+  );
 }
 
 async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, call: Call<Incoming>): Promise<Answer> {
@@ -151,7 +155,7 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
     if (!flags.isLoaded) return json(503, { key, errorCode: 'GENERAL', errorDetails: 'the flags are not loaded yet' });
     const wanted = new Set<string>();
     for (const name of key === undefined ? flags.versions.keys() : [key])
-      if (options.include === undefined || (await verdictOf(await options.include(name), () => []))) wanted.add(name);
+      if (await verdictOf(await options.include(name), () => [])) wanted.add(name);
     const results = flags.evaluateAll(context, (name) => wanted.has(name));
     if (key !== undefined) {
       const details = results.get(key);

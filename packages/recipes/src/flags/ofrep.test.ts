@@ -19,12 +19,15 @@ beforeEach(async () => {
   shop = await flags(undefined, 'shop', { fixed: { checkout: rollout({ users: ['ada'] }), 'a/b c': 'blue', limit: 2.5, sizes: ['s'] } });
 });
 
-const post = (options: OfrepOptions, path: string, init: RequestInit = {}): Promise<Response> =>
-  ofrepHandler(shop, options)(new Request(`http://127.0.0.1/api/ofrep/v1/evaluate/flags${path}`, { method: 'POST', body: '{}', ...init }));
+const all = { include: () => true };
+const post = (options: Partial<OfrepOptions>, path: string, init: RequestInit = {}): Promise<Response> =>
+  ofrepHandler(shop, { ...all, ...options })(
+    new Request(`http://127.0.0.1/api/ofrep/v1/evaluate/flags${path}`, { method: 'POST', body: '{}', ...init }),
+  );
 
 async function listen(): Promise<{ readonly baseUrl: string; readonly statuses: number[] } & Disposable> {
   const statuses: number[] = [];
-  const server = createServer(ofrepListener(shop)).listen(0, '127.0.0.1');
+  const server = createServer(ofrepListener(shop, all)).listen(0, '127.0.0.1');
   server.on('request', (_, response) => response.on('finish', () => statuses.push(response.statusCode)));
   await once(server, 'listening');
   const baseUrl = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
@@ -87,7 +90,7 @@ test('the application decides the context and the flags that callers see', async
 
 test('as a middleware, the listener passes other paths on', () => {
   const next = vi.fn();
-  ofrepListener(shop)({ url: '/page', headers: {} } as never, {} as never, next);
+  ofrepListener(shop, all)({ url: '/page', headers: {} } as never, {} as never, next);
   expect(next).toHaveBeenCalledOnce();
 });
 
@@ -95,9 +98,9 @@ test.each(['/login?next=/ofrep/v1/evaluate/flags', '/?a=/ofrep/v1/evaluate/flags
   'does not take %s for its path',
   async (url) => {
     const next = vi.fn();
-    ofrepListener(shop)({ url, headers: {} } as never, {} as never, next);
+    ofrepListener(shop, all)({ url, headers: {} } as never, {} as never, next);
     expect(next).toHaveBeenCalledOnce();
-    expect((await ofrepHandler(shop)(new Request(`http://127.0.0.1${url}`, { method: 'POST', body: '{}' }))).status).toBe(404);
+    expect((await ofrepHandler(shop, all)(new Request(`http://127.0.0.1${url}`, { method: 'POST', body: '{}' }))).status).toBe(404);
   },
 );
 
@@ -126,7 +129,7 @@ test('only pages of the named origins may read the answers', async () => {
   expect(await allowed(['https://a.example'], 'https://a.example')).toBe('https://a.example');
   expect(await allowed(['https://a.example'], 'https://b.example')).toBeNull();
   expect(await allowed(['*'], 'https://b.example')).toBe('*');
-  expect(() => ofrepHandler(shop, { origins: ['https://a.example/'] })).toThrow('without a path');
+  expect(() => ofrepHandler(shop, { ...all, origins: ['https://a.example/'] })).toThrow('without a path');
 });
 
 test.each(['{', '[]', '{"context":7}', '{"context":{"targetingKey":7}}'])('the body %s is refused', async (body) => {
@@ -141,4 +144,9 @@ test('answers 405 to another method, and 503 while the flags are not loaded', as
   c.isolate(client);
   shop = await c.run(flags(client, 'shop', { lazy: true }));
   expect((await post({}, '')).status).toBe(503);
+});
+
+test('refuses to serve without a choice of flags', () => {
+  expect(() => ofrepHandler(shop, undefined as never)).toThrow('() => true to serve all');
+  expect(() => ofrepListener(shop, { origins: ['*'] } as never)).toThrow('needs the option include');
 });

@@ -55,8 +55,8 @@ await flags(client, 'shop', { defaults: { color: null } });
 shop satisfies Flags;
 shop.snapshot() satisfies FlagReader;
 serveFlags(server, [shop, tested]);
-ofrepHandler(shop);
-ofrepListener(shop);
+ofrepHandler(shop, { include: () => true });
+ofrepListener(shop, { include: () => true });
 toProvider(shop);
 
 // Without a declaration, every name compiles.
