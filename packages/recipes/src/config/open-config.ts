@@ -215,7 +215,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
     throw withCaller(error);
   }
   // The follower listens to the signal itself.
-  if (follower === undefined) lifetime.closeOnAbort(signal);
+  if (follower === undefined) lifetime.closeOnCancel(signal);
   reporter?.start();
   const { mounted } = local;
   const onDecided = (): void => {

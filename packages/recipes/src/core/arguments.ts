@@ -39,7 +39,10 @@ export function nameOfPart(part: string): string {
 export interface StartOptions {
   /** Maximum time for which the start waits for the store, in milliseconds. Default: the `deadlineMs` of the client. */
   readonly timeoutMs?: number | undefined;
-  /** Cancels the start, which then rejects with `cancelled`. Later it has the effect of `close`. Default: none. */
+  /**
+   * Cancels the start, which then rejects with `cancelled`. Later it has the effect of `close`. A timeout limits only the start, except for shards.
+   * Default: none.
+   */
   readonly signal?: AbortSignal | undefined;
   /** Returns without waiting for the store, whose content follows when it is reachable. Default: false. */
   readonly lazy?: boolean | undefined;

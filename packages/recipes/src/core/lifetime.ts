@@ -1,6 +1,7 @@
 import { ConclaveError, type Namespace } from '@conclave/sdk';
 import { LiveValue, onAbort } from '@conclave/sdk/internal';
 import { beforeClose, beforeDrained } from './closing.ts';
+import { isTimeout } from './time.ts';
 
 /** Error code of calls that closing cuts short. */
 export type CloseCode = 'cancelled' | 'client-closed';
@@ -41,6 +42,13 @@ export class Lifetime {
   closeOnAbort(signal: AbortSignal | undefined): void {
     if (signal?.aborted === true) void this.close();
     else if (signal !== undefined) this.defer(onAbort(signal, () => void this.close()));
+  }
+
+  /** Same as {@link Lifetime.closeOnAbort}, for the signal of a start that has succeeded. Its timeout was meant for that start alone. */
+  closeOnCancel(signal: AbortSignal | undefined): void {
+    const close = (): void => void (isTimeout(signal?.reason) || this.close());
+    if (signal?.aborted === true) close();
+    else if (signal !== undefined) this.defer(onAbort(signal, close));
   }
 
   /** Closes when the client drains. The drain waits for `shutDown`. */

@@ -12,6 +12,7 @@ import { Overdue, onAbort, pause, sleep } from '@conclave/sdk/internal';
 import { recipeError } from './errors.ts';
 import type { LastGood } from './files/last-good.ts';
 import { requestOf } from './options.ts';
+import { isTimeout } from './time.ts';
 
 const retryMs = 5_000;
 
@@ -37,7 +38,7 @@ export interface ResilientViewInit {
 export interface ResilientViewStart {
   readonly timeoutMs?: number | undefined;
   readonly lazy?: boolean | undefined;
-  /** Cancels the start. After the start, it closes the view. */
+  /** Cancels the start. After the start, it closes the view, unless it has timed out. */
   readonly signal?: AbortSignal | undefined;
   /** File that the present values come from. With it, the start waits for the store only for a limited time. */
   readonly cache?: LastGood | undefined;
@@ -82,8 +83,7 @@ export class ResilientView {
     const { signal } = start;
     let hasStarted = false;
     const onSignal = (): void => {
-      if (hasStarted && this.#init.offersCache && signal?.reason?.name === 'TimeoutError') this.#warnOfTimeout();
-      this.#end();
+      if (!hasStarted || !isTimeout(signal?.reason)) this.#end();
     };
     const stopListening = signal && onAbort(signal, onSignal);
     this.signal.addEventListener('abort', () => stopListening?.());
@@ -216,14 +216,6 @@ export class ResilientView {
     if (this.signal.aborted) return;
     void this.close();
     this.#init.onEnd();
-  }
-
-  #warnOfTimeout(): void {
-    const { client, subject } = this.#init;
-    client.runtime.log.warn(
-      { code: 'CONCLAVE_SIGNAL_TIMED_OUT' },
-      `${subject} no longer follow the store, because their signal has timed out: to limit only the start, use timeoutMs instead of signal`,
-    );
   }
 
   #warnOfStale(): void {

@@ -64,3 +64,8 @@ export function holdingTime<T>(runtime: Runtime, work: Promise<T>): Promise<T> {
   runtime.holdTime?.(work);
   return work;
 }
+
+/** Returns whether an error, or the reason of an abort, is that of `AbortSignal.timeout`. */
+export function isTimeout(reason: unknown): boolean {
+  return (Object(reason) as Partial<Error>).name === 'TimeoutError';
+}

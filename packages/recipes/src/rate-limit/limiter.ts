@@ -64,7 +64,7 @@ export class Limiter {
     if (lazy !== true) await this.#ledger.read(requestOf({ timeoutMs, signal }));
     this.#setSynced(true);
     this.#lifetime.closeWithClient(this.#client);
-    this.#lifetime.closeOnAbort(signal);
+    this.#lifetime.closeOnCancel(signal);
   }
 
   tryTake(amount: number): boolean {

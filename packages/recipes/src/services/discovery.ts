@@ -265,7 +265,7 @@ export class Discovery implements AsyncDisposable {
   /** @internal Takes the instances of the option `fixed`. */
   useFixed(listed: readonly ListedInstance[], signal: AbortSignal | undefined): void {
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the instances of ${this.service} was cancelled`, signal.reason);
-    this.#life.closeOnAbort(signal);
+    this.#life.closeOnCancel(signal);
     const instances = listed.map(({ instance }) => instance);
     this.#follow(new Map(listed.map((one) => [one.instance.id, one])), instances);
     this.#setState(true);

@@ -1,3 +1,5 @@
+import { isTimeout } from '../core/time.ts';
+
 /**
  * Result of a call from the instance's point of view. Mistakes and cancellations by the caller do not count against the instance.
  */
@@ -53,10 +55,6 @@ export function wasNeverSent(error: unknown, address: string): boolean {
   if (connectCodes.includes(code) || code === 'UND_ERR_CONNECT_TIMEOUT') return true;
   // `fetch` reports the original error as the cause.
   return syscall === 'connect' || (cause !== undefined && cause !== error && wasNeverSent(cause, address));
-}
-
-function isTimeout(reason: unknown): boolean {
-  return isFailure(reason) && reason.name === 'TimeoutError';
 }
 
 function isFailure(error: unknown): error is Failure {

@@ -10,6 +10,7 @@ import { type CallOptions, callRules, OptionTable, requestOf } from '../core/opt
 import { lendToMarks } from '../core/presence/leased-presence.ts';
 import { type OwnInstance, ownInstances } from '../core/presence/own-instances.ts';
 import { Presence, presenceKeysOf } from '../core/presence/presence.ts';
+import { isTimeout } from '../core/time.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { assertCheckable, checkAt, type HealthSettings, lastingFailure } from './health-check.ts';
 import { HeldEntry } from './held-entry.ts';
@@ -118,13 +119,7 @@ export class Registration implements AsyncDisposable {
       void this[Symbol.asyncDispose]();
     };
     const onSignal = (): void => {
-      if (this.#life.isClosing) return;
-      if (this.#hasStarted && session !== undefined && signal?.reason?.name === 'TimeoutError')
-        this.#warn(
-          { code: 'CONCLAVE_SIGNAL_TIMED_OUT' },
-          'leaves the service, because its signal has timed out: to limit only the start, use timeoutMs instead of signal',
-        );
-      void this[Symbol.asyncDispose]();
+      if (!this.#life.isClosing && !(this.#hasStarted && isTimeout(signal?.reason))) void this[Symbol.asyncDispose]();
     };
     this.#life.defer(beforeClose(client, onClientClose));
     if (signal?.aborted === true) onSignal();
