@@ -90,7 +90,7 @@ export interface ClientContext {
    */
   readonly addWork?: (name: string, stop: () => void, cancel?: () => void, hasTimeout?: boolean) => () => void;
   /** Adds a write that `client.drain()` waits for, until the returned function is called. */
-  addWrite(name: string): () => void;
+  readonly addWrite: (name: string) => () => void;
   /**
    * Whether the client has just returned from an outage, and holds back its watches until its leases are renewed. Reads that can wait
    * should do so too. Missing before 0.3.0.

@@ -110,6 +110,10 @@ export class Held implements AsyncDisposable {
    * Waits for what a body has returned. Subscribes to an Observable until it ends, the place is lost or the client has closed.
    *
    * @hidden
+   * @example
+   * ```ts
+   * console.log(await held.resultOf(Promise.resolve('done'))); // done
+   * ```
    */
   async resultOf<Result>(returned: Result): Promise<BodyResult<Awaited<Result>>> {
     return resultOf(await returned, () => [this.#lostSignal(), closedSignalOf(this.waiter.client)]) as BodyResult<Awaited<Result>>;
