@@ -47,3 +47,7 @@ test.each([
   const networks = { eth0: interfaces.eth0, eth1: interfaces.eth1, eth2: [{ ...info('127.0.0.1/8'), internal }] };
   expect(await betterHost(on(bound), { host: undefined, endpoints: [endpoint], interfaces: networks })).toBe(expected);
 });
+
+test.for(['0.0.0.0', '::'])('finds an address by itself if the host is %s', (host) => {
+  expect(addressOf({ address: '0.0.0.0', family: 'IPv4', port: 80 }, { host, endpoints: [], interfaces })).toBe('192.0.2.5:80');
+});

@@ -19,7 +19,9 @@ const bridges = /^(docker|br-|veth|virbr|vmnet|vboxnet|vEthernet|cni|podman|lxcb
 export function addressOf(bound: AddressInfo | string | null, hints: Hints): string {
   if (bound === null || typeof bound === 'string')
     throw invalidArgument('the server listens on no TCP port: set the option address to the one under which callers reach it');
-  const host = hints.host ?? (isAny(bound) ? hostOfMachine(bound.family, hints) : bound.address);
+  // A program often passes the host on which it listens.
+  const chosen = hints.host === undefined || isAny({ address: hints.host }) ? bound.address : hints.host;
+  const host = isAny({ address: chosen }) ? hostOfMachine(bound.family, hints) : chosen;
   return `${isIP(host) === 6 ? `[${host}]` : host}:${bound.port}`;
 }
 
@@ -55,7 +57,7 @@ async function sourceFor(endpoint: string, family: string): Promise<string | und
   }
 }
 
-function isAny({ address }: AddressInfo): boolean {
+function isAny({ address }: Pick<AddressInfo, 'address'>): boolean {
   return address === '0.0.0.0' || address === '::';
 }
 

@@ -543,8 +543,8 @@ describe('Fastify', () => {
     await (await create(unreachable, { logger })).listen({ host: '127.0.0.1', port: 0 });
     await (await create({ ...unreachable, name: 'quiet' })).listen({ host: '127.0.0.1', port: 0 });
     await eventually('both warn', () => lines.length > 0 && warnings.all.length > 0);
-    expect(lines.map((line) => JSON.parse(line))).toMatchObject([{ code: 'CONCLAVE_UNREACHABLE_ADDRESS', service: 'cart' }]);
-    expect(warnings.all).toMatchObject([{ code: 'CONCLAVE_UNREACHABLE_ADDRESS', message: expect.stringContaining('of quiet') }]);
+    expect(lines.map((line) => JSON.parse(line))).toMatchObject([{ code: 'CONCLAVE_NOT_REGISTERED' }]);
+    expect(warnings.all).toMatchObject([{ code: 'CONCLAVE_NOT_REGISTERED', message: expect.stringContaining('service quiet') }]);
   });
 
   test.for<[object, string]>([

@@ -187,12 +187,10 @@ test('an instance that still fails after its first pause causes a warning', asyn
   expect(counts).toEqual([0, 1]);
 });
 
-test('addresses that no other machine can call cause a warning, also in update', async () => {
-  const warned: string[] = [];
-  const warn = ({ code, instance }: { code?: string; instance?: string }, message: string): void =>
-    void (code === 'CONCLAVE_UNREACHABLE_ADDRESS' && message.includes('register the host name or IP') && warned.push(`${instance}`));
+test('addresses that no other machine can call are refused, also in update', async () => {
   await using c = await cluster();
-  const client = await c.client({ log: { debug() {}, info() {}, error() {}, warn } });
+  const client = await c.client();
+  const refusal = { code: 'invalid-argument', message: expect.stringContaining('register the host name or IP') };
   const wrong = ['0.0.0.0:80', '0.0.0.0', '[::]:80', ':::80', '::', '[::0]:80', ':80', '*:80', 'http://0.0.0.0:80/a', 'https://[::]'];
   wrong.push(
     'undefined:80',
@@ -209,10 +207,12 @@ test('addresses that no other machine can call cause a warning, also in update',
   const right = ['10.0.0.0:80', '[::1]:80', '::1', '[fe80::]:80', 'localhost:80', 'a', 'undefined.example:80', 'unix:///a', 'http://a/b:0'];
   await c.run(async () => {
     const session = await client.session();
-    for (const address of [...wrong, ...right]) await register(client, 'cart', { address, session, drainMs: 0 });
-    await (await register(client, 'cart', { address: 'b:1', session, drainMs: 0 })).update({ address: '0.0.0.0:1' });
+    for (const address of wrong) await expect(register(client, 'cart', { address, session })).rejects.toMatchObject(refusal);
+    for (const address of right) await register(client, 'cart', { address, session, drainMs: 0 });
+    const instance = await register(client, 'cart', { address: 'b:1', session, drainMs: 0 });
+    await expect(instance.update({ address: '0.0.0.0:1' })).rejects.toMatchObject(refusal);
+    expect((await discover(client, 'cart')).instances.map(({ address }) => address).sort()).toEqual([...right, 'b:1'].sort());
   });
-  expect(warned).toEqual([...wrong, 'b:1']);
 });
 
 test('an error of the function track causes a warning', async () => {

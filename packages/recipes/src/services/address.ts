@@ -1,4 +1,5 @@
 import { isIP } from 'node:net';
+import { invalidArgument } from '../core/errors.ts';
 
 /** Returns an address or id for messages, without the user and password that a URL may contain. */
 export function withoutLogin(address: string): string {
@@ -8,6 +9,15 @@ export function withoutLogin(address: string): string {
 /** Returns whether the host of a URL is an IP address. */
 export function hasIpHost({ hostname }: URL): boolean {
   return isIP(hostname.replace(/^\[|\]$/g, '')) !== 0;
+}
+
+/** @throws ConclaveError `invalid-argument` if no other machine can call the address */
+export function assertReachable(address: string): void {
+  const reason = unreachableBecause(address);
+  if (reason === undefined) return;
+  throw invalidArgument(
+    `other machines cannot call the address ${withoutLogin(address)}, because ${reason}: register the host name or IP address under which callers reach this machine, with the port of the server`,
+  );
 }
 
 /** Returns why no other machine can call an address, or undefined. */

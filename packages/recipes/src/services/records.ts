@@ -116,6 +116,6 @@ export function describeHealth(health: Health | null): string {
 /** Problem of a `Discovery` or a `Registration`. */
 export interface ServiceIssue {
   /** Later releases may add codes. */
-  readonly code: 'invalid-value' | 'selection-failed' | 'not-registered' | 'unhealthy' | 'unreachable-address';
+  readonly code: 'invalid-value' | 'selection-failed' | 'not-registered' | 'unhealthy';
   readonly message: string;
 }

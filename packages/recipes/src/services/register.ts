@@ -6,6 +6,7 @@ import { invalidArgument, recipeError } from '../core/errors.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { offlineClient } from '../core/offline.ts';
 import { anything, OptionTable, requestOf, rule, shared, startRules } from '../core/options.ts';
+import { assertReachable } from './address.ts';
 import { assertCheckable, type HealthCheck, type HealthOptions, toHealthSettings } from './health-check.ts';
 import { givenInstance, type InstanceValues, valueRules } from './instance.ts';
 import { assertText, ownLayout, type ServiceLayout, toServiceName } from './layout.ts';
@@ -41,7 +42,7 @@ export interface RegisterOptions extends InstanceValues {
   readonly timeoutMs?: number | undefined;
   /** @deprecated Use `timeoutMs`. */
   readonly deadlineMs?: number | undefined;
-  /** Cancels the start. Later it makes the instance drain and leave, as {@link Registration.close} does. */
+  /** Cancels the start. Later it makes the instance drain and leave, as {@link Registration.close} does, unless it has timed out. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -101,6 +102,7 @@ async function openRegistration(client: Namespace | undefined, service: string, 
   if (options.session !== undefined && ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with session');
   const health = options.health === undefined ? undefined : toHealthSettings(options.health);
   assertCheckable(health, values.address);
+  if (!fixed) assertReachable(values.address);
   // Rejects properties that the layout cannot store before anything is sent.
   layout.write({ ...values, state: values.state ?? 'up', service: name, id });
   try {

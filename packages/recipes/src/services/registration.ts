@@ -11,7 +11,7 @@ import { lendToMarks } from '../core/presence/leased-presence.ts';
 import { type OwnInstance, ownInstances } from '../core/presence/own-instances.ts';
 import { Presence, presenceKeysOf } from '../core/presence/presence.ts';
 import { isTimeout } from '../core/time.ts';
-import { unreachableBecause, withoutLogin } from './address.ts';
+import { assertReachable, withoutLogin } from './address.ts';
 import { assertCheckable, checkAt, type HealthSettings, lastingFailure } from './health-check.ts';
 import { HeldEntry } from './held-entry.ts';
 import { givenInstance, type InstanceState, type InstanceValues, valueRules } from './instance.ts';
@@ -112,7 +112,6 @@ export class Registration implements AsyncDisposable {
     const own: OwnInstance = { status: () => this.#status.value, checkNow: (cancel) => this.checkNow(cancel) };
     ownInstances(client).add(own);
     this.#life.defer(() => void ownInstances(client).delete(own));
-    this.#checkAddress();
     // Leaving can fail, so the client and the signal call `asyncDispose`, which turns the error into a warning.
     const onClientClose = (): void => {
       this.#isClientClosed = true;
@@ -154,9 +153,9 @@ export class Registration implements AsyncDisposable {
     // Rejects properties that the layout cannot store.
     this.#write(values);
     assertCheckable(this.#init.health, values.address);
+    if (this.#init.session !== undefined) assertReachable(values.address);
     if (values.address !== this.#values.address && !this.#life.signal.aborted) this.#startChecks(values.address);
     this.#values = values;
-    if (changes?.address !== undefined) this.#checkAddress();
     if (this.state !== 'draining') this.#drain = undefined;
     this.#recordPresence();
     const placed = this.#entry.place(request);
@@ -290,34 +289,16 @@ export class Registration implements AsyncDisposable {
   #statusNow(): RegistrationStatus {
     const { problem } = this.#entry;
     const health = this.#checker?.health ?? null;
-    const unreachable = this.#unreachableBecause;
     const issues: ServiceIssue[] = [];
     if (problem !== undefined) issues.push({ code: 'not-registered', message: problem });
     if (health?.reason) issues.push({ code: 'unhealthy', message: describeHealth(health) });
-    if (unreachable !== undefined)
-      issues.push({ code: 'unreachable-address', message: `other machines cannot call its address, because ${unreachable}` });
     return { state: this.state, health, isSynced: problem === undefined, issues };
-  }
-
-  get #unreachableBecause(): string | undefined {
-    return this.#init.session === undefined ? undefined : unreachableBecause(this.#values.address);
   }
 
   #warnOfHealth(): void {
     this.#warn(
       { code: 'CONCLAVE_INSTANCE_UNHEALTHY', err: this.#checker?.health.reason ?? undefined },
       'has got no calls for 30 s or more, because its health check does not pass: remove the cause, or correct the check',
-    );
-  }
-
-  #checkAddress(): void {
-    const { address } = this.#values;
-    const reason = this.#unreachableBecause;
-    if (reason === undefined) return;
-    this.#warn(
-      { code: 'CONCLAVE_UNREACHABLE_ADDRESS' },
-      `has the address ${withoutLogin(address)}, which other machines cannot call, because ${reason}: register the host name or IP ` +
-        'address under which callers reach this machine, with the port of the server',
     );
   }
 
