@@ -15,6 +15,7 @@ import { outcomeOf, wasNeverSent } from './outcome.ts';
 import { type Called, CalledInstance, type Picked, PickedInstance } from './picked.ts';
 import type { Backend, Balance } from './pool.ts';
 import type { ServiceIssue, WhyNoCalls } from './records.ts';
+import { hasRedirected, redirectCount } from './redirects.ts';
 import { aSelector, type Canary, CanaryShare, type Selector } from './selection.ts';
 
 /** Options of `discover` that decide which instance gets a call. */
@@ -223,13 +224,14 @@ export class Discovery implements AsyncDisposable {
     const tried = new Set<string>();
     for (let backend = this.#pick(options, unfit); ; ) {
       const { instance } = backend;
+      const redirects = redirectCount();
       try {
         const result = (await resultOf(await fn(new CalledInstance(instance, signal)), () => [closedSignalOf(this.#client)])) as Result;
         this.#recordOutcome(backend, undefined);
         return result;
       } catch (error) {
         this.#recordOutcome(backend, error ?? new Error('the call failed with nothing'), signal);
-        if (signal.aborted || !wasNeverSent(error, instance.address)) throw error;
+        if (signal.aborted || !wasNeverSent(error, instance.address) || hasRedirected(instance.address, redirects)) throw error;
         tried.add(instance.id);
         const now = this.#client.runtime.monotonic();
         const next = this.#balancer.pool(select, unfit, now).pickAgain(key, tried);

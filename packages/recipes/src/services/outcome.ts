@@ -1,4 +1,5 @@
 import { isTimeout } from '../core/time.ts';
+import { placeOf } from './redirects.ts';
 
 /**
  * Result of a call from the instance's point of view. Mistakes and cancellations by the caller do not count against the instance.
@@ -51,7 +52,7 @@ export function wasNeverSent(error: unknown, address: string): boolean {
   if (Array.isArray(errors) && errors.length > 0) return errors.every((one) => wasNeverSent(one, address));
   if (code === grpcUnavailable) return typeof details === 'string' && /^(?:\w+: )?No connection established/.test(details);
   // The error may come from another server that the request needed, after this one had received it.
-  if (typeof port === 'number' && !address.includes(`:${port}`)) return false;
+  if (typeof port === 'number' && placeOf(address).port !== `${port}`) return false;
   if (connectCodes.includes(code) || code === 'UND_ERR_CONNECT_TIMEOUT') return true;
   // `fetch` reports the original error as the cause.
   return syscall === 'connect' || (cause !== undefined && cause !== error && wasNeverSent(cause, address));
