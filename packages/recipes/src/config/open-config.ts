@@ -85,7 +85,8 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   readonly instance?: string | undefined;
   /**
    * Environment variables, each with the path that it sets. A value is read as text. If the schema refuses that, it is read as
-   * JSON, as a boolean such as `1` or `yes`, or as not set if it is empty. Default: none.
+   * JSON, as a boolean such as `1` or `yes`, or as not set if it is empty. An empty variable never replaces the value of a lower
+   * layer: if the schema would accept it there, `config` rejects. Default: none.
    */
   readonly env?: Readonly<Record<string, SettingPath<SchemaInput<Schema>>>> | undefined;
   /**
@@ -210,6 +211,8 @@ async function openConfig<Schema extends StandardSchemaV1>(
     const refused = await (follower?.open({ timeoutMs, signal, lazy }) ?? active.restore(new Map()));
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);
     if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);
+    const issues = active.accepted?.value.blanks ?? [];
+    if (issues.length > 0) throw refusal(`${service} cannot start`, { issues });
   } catch (error) {
     await close();
     throw withCaller(error);

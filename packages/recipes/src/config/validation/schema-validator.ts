@@ -35,6 +35,8 @@ export interface Accepted<T> {
   readonly settings: readonly Setting[];
   /** Settings and options without an effect, such as those whose paths the schema does not have. */
   readonly unknown: readonly RefusedSetting[];
+  /** Empty variables among those, which may have been meant. They refuse the start. */
+  readonly blanks: readonly RefusedSetting[];
   readonly issues?: undefined;
 }
 
@@ -60,6 +62,8 @@ export interface SchemaValidatorInit<T> {
   readonly secret: readonly (readonly string[])[];
 }
 
+const blank =
+  'the variable is empty, and a lower layer has another value: remove the variable to use that value, or remove that value to use the empty text';
 const replaced = 'the schema replaces the value by its fallback, as `catch` does for an invalid value';
 
 /** Validates all layers together, never a single one. */
@@ -104,7 +108,9 @@ export class SchemaValidator<T> {
       const { settings } = reading;
       if (reading.issues !== undefined)
         return { issues: reading.issues.map((issue) => this.#withoutFragments(this.#explain(issue, settings), false)) };
+      const blanks = reading.blanks.map((one) => ({ ...one, reason: blank }));
       const unknown = [
+        ...blanks,
         ...this.#unknownOptions,
         ...below.flatMap((setting) => (setting.flaws ?? []).map((reason) => ({ path: [], reason, setting }))),
         ...(await this.#unknownIn(settings, reading.value)).map((issue) => this.#withoutFragments(issue, true)),
@@ -112,7 +118,7 @@ export class SchemaValidator<T> {
           this.#withoutFragments({ path, reason: replaced, setting: winningSetting(settings, path) }, false),
         ),
       ];
-      return { value: reading.value, settings, unknown };
+      return { value: reading.value, settings, unknown, blanks };
     } catch (error) {
       if ((error as Error).name !== 'RangeError') throw error;
       return { issues: [{ path: [], reason: 'a value is nested too deeply', setting: undefined }] };

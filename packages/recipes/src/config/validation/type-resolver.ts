@@ -22,11 +22,17 @@ export interface SchemaIssue {
 
 /** Settings with one reading for each typed value, and the result of the schema for them. */
 export type Reading<T> = { readonly settings: readonly Setting[] } & (
-  | { readonly value: T; readonly replaced: readonly Path[]; readonly issues?: undefined }
+  | { readonly value: T; readonly replaced: readonly Path[]; readonly blanks: readonly Blank[]; readonly issues?: undefined }
   | { readonly issues: readonly SchemaIssue[] }
 );
 
 type Path = readonly string[];
+
+/** Empty variable that the schema would accept, but that yields to the value of a lower layer. */
+interface Blank {
+  readonly path: Path;
+  readonly setting: Setting | undefined;
+}
 
 /** Typed value at its place. */
 interface Leaf {
@@ -79,12 +85,14 @@ export class TypeResolver<T> {
       break;
     }
     const replaced: Path[] = [];
+    const blanks: Blank[] = [];
     attempt = await this.#withoutFallbacks(await this.#withoutCoercion(attempt), replaced);
+    attempt = await this.#withoutBlanks(attempt, blanks);
     const { result } = attempt;
     const settings = attempt.settings.filter(({ value }) => value !== undefined);
     if (result.issues === undefined) {
       const issues = await this.#misreadings(attempt, result.value);
-      return issues.length === 0 ? { settings, value: result.value, replaced } : { settings, issues };
+      return issues.length === 0 ? { settings, value: result.value, replaced, blanks } : { settings, issues };
     }
     const hasRightType = rightTypeAmong(result.issues);
     const issues = result.issues.map((issue): SchemaIssue => {
@@ -186,6 +194,27 @@ export class TypeResolver<T> {
       if (attempt === before && leaf?.typed.readings.includes(undefined) !== true) replaced.push(path);
     }
     return attempt;
+  }
+
+  /** Reads empty variables as not set where they would become 0, or replace another value. Adds those that may be meant to `blanks`. */
+  async #withoutBlanks(first: Attempt<T>, blanks: Blank[]): Promise<Attempt<T>> {
+    if (first.result.issues !== undefined) return first;
+    const choices = new Map(first.choices);
+    const { settings } = first;
+    for (const { id, typed, path, at, nth } of first.leaves) {
+      const unset = typed.readings.indexOf(undefined);
+      const setting = settings[at];
+      if (unset < 0 || nth === unset || setting === undefined || winningSetting(settings, path) !== setting) continue;
+      const output = valueAt(first.result.value, path);
+      const isZero = output === 0 || output === 0n;
+      const isInList = path.some((_, depth) => Array.isArray(valueAt(merged([setting]), path.slice(0, depth))));
+      const lower = settings.slice(0, at).map((one) => valueAt(merged([one]), path));
+      const replacesValue = !isInList && (lower.findLast((value) => value !== undefined) ?? typed.text) !== typed.text;
+      if (!isZero && !replacesValue) continue;
+      choices.set(id, unset);
+      if (!isZero && output !== undefined) blanks.push({ path, setting });
+    }
+    return isDeepStrictEqual(choices, first.choices) ? first : await this.#search(choices);
   }
 
   /** Returns issues for readings that the schema accepts, although they are not what was meant. */

@@ -1,0 +1,71 @@
+// Tests of environment variables that are set but empty, as Compose passes a missing one.
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { type ConfigOptions, config } from '@conclave/recipes';
+import { ScratchDir } from '@conclave/testkit';
+import { afterEach, beforeEach, expect, test, vi } from 'vitest';
+import { z } from 'zod';
+import { notedCluster } from '../../../test/noted-cluster.ts';
+
+const stored = 'conclave/config/1/service/default/cart/host';
+const refusal = { code: 'invalid-value', message: expect.stringMatching(/host \(CART_HOST\): the variable is empty/) };
+let n: Awaited<ReturnType<typeof notedCluster>>;
+let dir: ScratchDir;
+
+beforeEach(async () => {
+  vi.stubEnv('CART_HOST', '');
+  n = await notedCluster();
+  dir = new ScratchDir('variables');
+});
+afterEach(async () => {
+  vi.unstubAllEnvs();
+  dir[Symbol.dispose]();
+  await n[Symbol.asyncDispose]();
+});
+
+function saved(name: string, text: string): string {
+  writeFileSync(join(dir.path, name), text);
+  return join(dir.path, name);
+}
+
+const open = (host: z.ZodType, options: Partial<ConfigOptions> = {}) =>
+  n.store.run(config(n.client, 'cart', { schema: z.object({ host }), env: { CART_HOST: 'host' }, ...options }));
+
+test.for<[string, () => Promise<Partial<ConfigOptions>>]>([
+  ['a default', async () => ({ defaults: { host: 'db' } })],
+  ['a file', async () => ({ file: saved('a.yaml', 'host: db') })],
+  ['a secret file', async () => ({ secretFiles: { host: saved('host', 'db') } })],
+  ['the store', () => n.store.run(n.other.put(stored, 'db')).then(() => ({}))],
+])('beside %s, it refuses the start if the schema accepts empty text, and otherwise is not set', async ([, prepare]) => {
+  const options = await prepare();
+  await expect(open(z.string(), options)).rejects.toMatchObject(refusal);
+  expect((await open(z.string().min(1), options)).value).toEqual({ host: 'db' });
+});
+
+test('the empty text stays if no layer has another value', async () => {
+  expect((await open(z.string())).value).toEqual({ host: '' });
+  expect((await open(z.string(), { defaults: { host: '' } })).value).toEqual({ host: '' });
+  expect(n.warnings).toEqual([]);
+});
+
+test('a value that is stored later wins, with a warning', async () => {
+  const settings = await open(z.string());
+  await n.store.run(n.other.put(stored, 'db'));
+  await n.store.advance(1_000);
+  expect(settings.value).toEqual({ host: 'db' });
+  expect(n.warnings).toEqual([expect.stringContaining('CART_HOST')]);
+});
+
+test('it never becomes 0', async () => {
+  expect((await open(z.coerce.number(), { defaults: { host: 5 } })).value).toEqual({ host: 5 });
+  expect((await open(z.coerce.number().default(7))).value).toEqual({ host: 7 });
+  expect((await open(z.coerce.bigint().optional())).value).toEqual({});
+  await expect(open(z.coerce.number())).rejects.toMatchObject({ code: 'invalid-value' });
+});
+
+test('the same holds for a reference in a file', async () => {
+  // biome-ignore lint/suspicious/noTemplateCurlyInString: a reference to a variable
+  const options = { env: {}, file: saved('a.yaml', 'host: ${CART_HOST}'), expand: true };
+  await expect(open(z.string(), { ...options, defaults: { host: 'db' } })).rejects.toThrow('the variable is empty');
+  expect((await open(z.string(), options)).value).toEqual({ host: '' });
+});
