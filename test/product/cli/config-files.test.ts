@@ -31,8 +31,12 @@ test.each([
   expect(ended.stdout + ended.stderr).not.toContain('hunter');
 });
 
-test('warns of a variable in a secret setting', async () => {
-  expect((await run('config import cart - --dry-run', `password: \${DB}`)).stderr).toContain('password: an import does not expand');
+test('refuses a reference to a variable, unless it is forced or already stored', async () => {
+  const file = `password: \${DB}`;
+  const refused = await run('config import cart - --yes', file);
+  expect(refused).toMatchObject({ code: 2, stderr: expect.stringMatching(/password refers to a variable.*--force/) });
+  expect(await run('config import cart - --yes --force', file)).toMatchObject({ code: 0 });
+  expect(await run('config import cart - --yes', file)).toMatchObject({ code: 0 });
 });
 
 test('reads a file however it was saved', async () => {

@@ -47,14 +47,14 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   readonly file?: string | undefined;
   /**
    * Replaces `${NAME}` and `${NAME:-default}` in the values of `file` by environment variables. `$${` stands for `${`. Default:
-   * references stay as they are, with a warning that `false` turns off. `${NAME-default}` works too. `config` rejects if a variable
+   * `config` rejects a file with such a reference, and `false` keeps it as text. `${NAME-default}` works too. `config` rejects if a variable
    * without a default is not set.
    */
   readonly expand?: boolean | undefined;
   /**
    * Path of a `.env` file, or several, with variables for `env` and `expand`. Those of the process override them, and later files
    * override earlier ones. A missing file is skipped. `process.env` is not modified. The format is that of dotenv, and references in
-   * it are not expanded. Default: none.
+   * it are not expanded: `config` rejects if a variable that it uses has one, or a `#`, outside of single quotes. Default: none.
    */
   readonly envFile?: string | readonly string[] | undefined;
   /**
@@ -265,7 +265,9 @@ async function localLayers(
   const fromFile = file === undefined ? undefined : await readConfigFile(file, expand === true ? variables : undefined);
   const referring = expand === undefined ? referringPaths(fromFile?.value, variables).slice(0, 10) : [];
   if (referring.length > 0)
-    warn(`${file} refers to variables in ${referring.join(', ')}: pass expand: true to replace them, or expand: false to keep the text`);
+    throw invalidArgument(
+      `${file} refers to variables in ${referring.join(', ')}: pass expand: true to replace them, or expand: false to keep the text`,
+    );
   const files = Object.entries(secretFiles).flatMap(([path, key]) => (key === undefined ? [] : [{ path: namesOf(path), key }]));
   return {
     below: fromFile === undefined ? defaults : [...defaults, fromFile],

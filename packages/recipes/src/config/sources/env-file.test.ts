@@ -1,23 +1,32 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { ScratchDir } from '@conclave/testkit';
-import { expect, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { readVariables } from './env-file.ts';
 
-test('warns of the lines of a .env file in which a # cuts a value, and never quotes the value', async () => {
+async function read(...texts: readonly string[]) {
   using dir = new ScratchDir('env');
-  const path = join(dir.path, '.env');
-  writeFileSync(path, 'A=k9#Tz41\nB=#0a84ff\nC=plain # a#b\nD="a#b"\nE="one\nF=t#o\n"\n#G=a#b\n');
-  const warnings: string[] = [];
-  await readVariables([path], (message) => warnings.push(message));
-  expect(warnings).toEqual([`${path}: a # ends the value in line 1, 2: put the value in quotes, or write a space before a comment`]);
+  const paths = texts.map((_, at) => join(dir.path, `${at}.env`));
+  for (const [at, path] of paths.entries()) writeFileSync(path, texts[at] ?? '');
+  return await readVariables(paths, expect.fail);
+}
+
+test('refuses a value that a # cuts, and never quotes the value', async () => {
+  const variable = await read('A=k9#Tz41\nB=#0a84ff\nC=plain # a#b\nD="a#b"\nE="one\nF=t#o\n"\n#G=a#b\n');
+  expect(() => variable('A')).toThrow(/^(?!.*(k9|Tz41)).*line 1: a # ends the value of A: put the value in single quotes/);
+  expect(() => variable('B')).toThrow('line 2');
+  expect(['C', 'D', 'E', 'F', 'G'].map(variable)).toEqual(['plain', 'a#b', 'one\nF=t#o\n', undefined, undefined]);
 });
 
-test('warns of references and escaped quotes in a .env file, except within single quotes', async () => {
-  using dir = new ScratchDir('env');
-  const path = join(dir.path, '.env');
-  writeFileSync(path, `A="\${NAME}"\nB="{\\"a\\":1}"\nC='\${NAME}'\nD=pa$$word\n`);
-  const warnings: string[] = [];
-  await readVariables([path], (message) => warnings.push(message));
-  expect(warnings).toEqual([expect.stringContaining('stay as they are in line 1, 2: write the value itself')]);
+test('refuses references and escaped quotes, except within single quotes', async () => {
+  const variable = await read(`A="\${NAME}"\nB="{\\"a\\":1}"\nC='\${NAME}'\nD=pa$$word\nE="one\n\${NAME}"\n`);
+  for (const name of ['A', 'B', 'E']) expect(() => variable(name)).toThrow('in single quotes');
+  expect(['C', 'D'].map(variable)).toEqual([`\${NAME}`, 'pa$$word']);
+});
+
+test('ignores a doubtful value that a later line, a later file or the process overrides', async () => {
+  vi.stubEnv('CART_C', 'c');
+  onTestFinished(() => void vi.unstubAllEnvs());
+  const variable = await read('CART_A=1#1\nCART_A=a\nCART_B=2#2\nCART_C=3#3\n', 'CART_B=b\n');
+  expect(['CART_A', 'CART_B', 'CART_C'].map(variable)).toEqual(['a', 'b', 'c']);
 });

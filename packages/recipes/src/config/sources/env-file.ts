@@ -1,59 +1,72 @@
+import { invalidArgument } from '../../core/errors.ts';
 import { faultAt, readText } from '../../core/files/text-file.ts';
 import type { Variables } from './expand.ts';
 
 /**
  * Returns the variables of the process, and those of `.env` files that the process does not have. Later files override earlier
  * ones. Skips a missing file, because it usually exists only in development.
+ *
+ * Reading a variable throws if its file has a value that was probably meant otherwise. Those that nobody reads may belong to other tools.
  */
 export async function readVariables(paths: readonly string[], warn: (message: string) => void): Promise<Variables> {
-  const fromFiles = new Map<string, string>();
+  const fromFiles = new Map<string, { readonly value: string; readonly fault: string | undefined }>();
   for (const path of paths) {
     const text = await readText(path, '');
     if (text === '') continue;
     // The parser of Node 20 takes some comments for variables, and ends a quoted text at an escaped quote.
     const { parse } = await import('dotenv');
+    const { dropped, faults } = doubtfulLines(text, parse);
     for (const [name, value] of Object.entries(parse(text))) {
       assertClosed({ path, text, name, value });
-      fromFiles.set(name, value);
+      fromFiles.set(name, { value, fault: faults.has(name) ? `${path}, ${faults.get(name)}` : undefined });
     }
-    const { dropped, cut, literal } = doubtfulLines(text, parse);
-    if (literal.length > 0)
-      warn(`${path}: \${NAME} and \\" stay as they are in line ${literal.join(', ')}: write the value itself, in single quotes`);
-    if (cut.length > 0)
-      warn(`${path}: a # ends the value in line ${cut.join(', ')}: put the value in quotes, or write a space before a comment`);
     if (dropped.length > 0) warn(`${path} sets no variable in line ${dropped.join(', ')}: write NAME=value, or begin a comment with #`);
   }
-  return (name) => (Object.hasOwn(process.env, name) ? process.env[name] : fromFiles.get(name));
+  return (name) => {
+    if (Object.hasOwn(process.env, name)) return process.env[name];
+    const { value, fault } = fromFiles.get(name) ?? {};
+    if (fault !== undefined) throw invalidArgument(fault);
+    return value;
+  };
 }
 
 /**
- * Returns the numbers of the first lines that the parser skips, apart from comments and empty lines, and of those that it reads
- * unlike a shell: it cuts a value at any #, and keeps references and escaped quotes.
+ * Returns the numbers of the first lines that the parser skips, apart from comments and empty lines. Also returns, by variable, where it
+ * reads a value unlike a shell: it cuts a value at any #, and keeps references and escaped quotes.
  */
 function doubtfulLines(
   text: string,
   parse: (text: string) => Record<string, string>,
-): Record<'dropped' | 'cut' | 'literal', readonly number[]> {
+): { readonly dropped: readonly number[]; readonly faults: ReadonlyMap<string, string> } {
   const lines = text.split(/\r\n?|\n/);
   const dropped: number[] = [];
-  const cut: number[] = [];
-  const literal: number[] = [];
+  const faults = new Map<string, string>();
   for (let at = 0; at < lines.length; at++) {
     const line = lines[at] ?? '';
+    const number = at + 1;
     if (/^\s*(?:#|$)/.test(line)) continue;
-    const [name, value] = Object.entries(parse(line))[0] ?? [];
-    if (name === undefined) dropped.push(at + 1);
+    const [name, first = ''] = Object.entries(parse(line))[0] ?? [];
+    if (name === undefined) {
+      dropped.push(number);
+      continue;
+    }
     const quote = /^[^=:]*[=:]\s*(["'`])/.exec(line)?.[1];
-    if (name !== undefined && quote === undefined && /^[^#]*[^\s#]#/.test(line)) cut.push(at + 1);
-    const hasReference = (quote ?? '"') === '"' && /\$\{[A-Za-z_]\w*(?::?-[^}]*)?\}/.test(value ?? '');
-    if (hasReference || (quote === '"' && value?.includes('\\"') === true)) literal.push(at + 1);
-    if (name === undefined || quote === undefined) continue;
     // A value continues up to the next quote, if the parser reads it differently together with those lines.
     let end = at + 1;
-    while (end < lines.length && !lines[end]?.replaceAll(`\\${quote}`, '').includes(quote)) end++;
-    if (parse(lines.slice(at, end + 1).join('\n'))[name] !== value) at = end;
+    while (quote !== undefined && end < lines.length && !lines[end]?.replaceAll(`\\${quote}`, '').includes(quote)) end++;
+    const value = quote === undefined ? first : (parse(lines.slice(at, end + 1).join('\n'))[name] ?? '');
+    if (value !== first) at = end;
+    const hasReference = (quote ?? '"') === '"' && /\$\{[A-Za-z_]\w*(?::?-[^}]*)?\}/.test(value);
+    faults.delete(name);
+    if (quote === undefined && /^[^#]*[^\s#]#/.test(line))
+      faults.set(name, `line ${number}: a # ends the value of ${name}: put the value in single quotes, or write a space before a comment`);
+    else if (hasReference || (quote === '"' && value.includes('\\"')))
+      faults.set(
+        name,
+        `line ${number}: \${NAME} and \\" are not replaced in ${name}: write the value itself, or keep the text, in single quotes`,
+      );
   }
-  return { dropped: dropped.slice(0, 10), cut: cut.slice(0, 10), literal: literal.slice(0, 10) };
+  return { dropped: dropped.slice(0, 10), faults };
 }
 
 /** Rejects a value whose opening quote the parser has taken as a part of it. */

@@ -47,11 +47,8 @@ describe('a reference to a variable', () => {
     expect(await load({ file, expand: true })).toEqual({ url: 'pg://db.example/shop' });
     expect(await load({ file, expand: false })).toEqual({ url: 'pg://${CART_HOST}/shop' });
     await load({ file: saved('template.yaml', 'greeting: Hello ${cartUser}, $${CART_HOST}\n') });
-    expect(await load({ file })).toEqual({ url: 'pg://${CART_HOST}/shop' });
-    await eventually('the start warns', () => warnings.all.length > 0);
-    expect(warnings.all).toMatchObject([
-      { code: 'CONCLAVE_VARIABLE_IGNORED', message: expect.stringMatching(/a\.yaml .* in url: pass expand/) },
-    ]);
+    await expect(load({ file })).rejects.toMatchObject(failure(/a\.yaml .* in url: pass expand: true .* expand: false to keep the text/));
+    expect(warnings.all).toEqual([]);
   });
 
   test.each([
@@ -120,7 +117,7 @@ describe('a .env file', () => {
 
   test('causes a warning with the numbers of the lines that set nothing', async () => {
     using warnings = captureWarnings();
-    const lines = ['set CART_A=hunter2', 'CART_B="one', 'two \\"', 'three"', '[db]', "CART_C='c'", 'CART_D:hunter2', " # it's", 'CART E=1'];
+    const lines = ['set CART_A=hunter2', 'CART_B=`one', 'two \\"', 'three`', '[db]', "CART_C='c'", 'CART_D:hunter2', " # it's", 'CART E=1'];
     await load({ env, envFile: saved('.env', text) });
     expect(await load({ env, envFile: saved('.env', lines.join('\r\n')) })).toEqual({ b: 'one\ntwo \\"\nthree', c: 'c' });
     await eventually('the start warns', () => warnings.all.length > 0);

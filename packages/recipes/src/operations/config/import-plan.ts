@@ -160,6 +160,12 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
   await assertKeepsSecrets(file, layer, { differences, force });
   const masks = written.filter(({ value }) => scalarsIn(value).some(({ json = '' }) => maskedJson.test(json)));
   await refuseAny(file, masks, 'has the mask of a secret as its value: remove the setting from the file, so that it keeps its value');
+  const referring = new Set(force ? [] : referringPaths(given.value, () => undefined));
+  await refuseAny(
+    file,
+    written.filter(({ path }) => referring.has(textOf(path))),
+    'refers to a variable, which an import does not expand: write the value, or let the service read the variable. To store the text, pass the option force',
+  );
   const start = prefixBelow(place.layer, place.names);
   const edits = writesOf(differences, { start, settings, after });
   const rewrites: Writes = wait ? rewritesOf(layer, leaves, edits) : new Map();
@@ -179,10 +185,6 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
   const isUntyped = (path: string): boolean => !layer.hasSchema || check.newPaths.has(path);
   const warnings: string[] = [];
   const warn = (paths: readonly string[], text: string): void => void (paths.length > 0 && warnings.push(`${listed(paths)}: ${text}`));
-  warn(
-    referringPaths(given.value, () => undefined),
-    `an import does not expand \${NAME}, and stores it as text: write the value, or let the service read the variable`,
-  );
   warn(
     written
       .filter(isNarrowed)

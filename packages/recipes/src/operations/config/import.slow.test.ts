@@ -111,15 +111,11 @@ onEveryTarget('the export and import of settings', (target) => {
     expect((await ops.config.import('cart', { name: 'cart.json', text: json.text })).settings).toEqual([]);
   });
 
-  test('warns of variables, of doubtful values and of unknown secrets if no process has reported', async () => {
+  test('warns of doubtful values and of unknown secrets if no process has reported', async () => {
     const { load, exported, ops } = setUp();
-    const { warnings } = await load(`a: 007\nb: \${HOST}\nc: no\nd: 1.10`);
-    expect(warnings.map((text) => text.slice(0, 24))).toEqual([
-      'b: an import does not ex',
-      'a: the value has several',
-      'the values were not chec',
-    ]);
-    expect(await exported()).toBe(`a: 7\nb: "\${HOST}"\nc: no\nd: 1.10\n`);
+    const { warnings } = await load(`a: 007\nc: no\nd: 1.10`);
+    expect(warnings.map((text) => text.slice(0, 24))).toEqual(['a: the value has several', 'the values were not chec']);
+    expect(await exported()).toBe(`a: 7\nc: no\nd: 1.10\n`);
     expect((await ops.config.export('cart')).warnings).toEqual([expect.stringMatching(/no process has reported which/)]);
     expect((await load('d: 1.1', { preview: true })).settings).toMatchObject([{ old: '1.10', value: '1.1' }]);
   });
