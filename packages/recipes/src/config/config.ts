@@ -13,6 +13,7 @@ import { isAuthorKey, type Layers, namesOf, withChanges } from './storage/layout
 import { type Plan, replacing, toJson, writeSettings } from './storage/writing.ts';
 import type { ActiveSettings, ConfigState } from './validation/active-settings.ts';
 import { type Accepted, refusal, type SchemaValidator } from './validation/schema-validator.ts';
+import { copyOf } from './values/copier.ts';
 import {
   type ConfigOrigin,
   type PartialSettings,
@@ -81,9 +82,9 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
     this.#init = init;
   }
 
-  /** Current settings, always valid. Do not modify the object: it is shared. */
+  /** Current settings, always valid. Each read returns a copy, which shares only instances of classes other than Map, Set and Date. */
   get value(): T {
-    return this.#init.accepted.value.value;
+    return copyOf(this.#init.accepted.value.value, true);
   }
 
   /** Current state: whether the settings are up to date, and the settings that are not in use. */
@@ -109,8 +110,8 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
   }
 
   /**
-   * Emits the current value of a part of the settings, then each new value. Skips equal values, also if a library has modified the
-   * previous one.
+   * Emits the current value of a part of the settings, then each new value. Each is a copy, as {@link Config.value} is. Skips equal
+   * values, also if a library has modified the previous one.
    *
    * Compares by content, including class instances, `URL`, `Temporal`, `Intl` and `net.BlockList`. It reads a private field only through
    * a getter or method that just returns it. If the part has a function or an unreadable instance that the schema creates, it emits
@@ -125,7 +126,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
   select<Part>(pick: (value: T) => Part): Feed<Part> {
     const { accepted, feeds } = this.#init;
     assertValue('the argument of select', pick, aFunction);
-    return selectFrom(accepted, feeds, ({ value }) => pick(value));
+    return selectFrom(accepted, feeds, ({ value }) => pick(copyOf(value, false)));
   }
 
   /**

@@ -106,11 +106,19 @@ export function declaredIn(defaults: FlagDefaults | undefined, fixed: object | u
     const type = flagTypes.find((one) => one === typeof defaultValue);
     if (type === undefined || defaultValue === null)
       throw invalidArgument(`the default of the flag ${name} gives it no type: pass a boolean, a text, a number or an object`);
-    flags.set(name, { type, defaultValue });
+    flags.set(name, { type, defaultValue: frozenCopyOf(defaultValue) });
   }
   for (const name of Object.keys(fixed ?? {}))
     if (!flags.has(name)) throw invalidArgument(`the fixed flag ${JSON.stringify(name)} is not declared: ${remedyFor(name, flags)}`);
   return flags;
+}
+
+/** All readers get the same object, so none may change it. */
+function frozenCopyOf(value: JsonValue): JsonValue {
+  if (Array.isArray(value)) return Object.freeze(value.map(frozenCopyOf));
+  if (typeof value !== 'object' || value === null || Object.getPrototypeOf(Object.getPrototypeOf(value) ?? Object.prototype) !== null)
+    return value;
+  return Object.freeze(Object.fromEntries(Object.entries(value).map(([name, part]) => [name, frozenCopyOf(part)])));
 }
 
 function remedyFor(name: string, flags: ReadonlyMap<string, DeclaredFlag>): string {

@@ -1,0 +1,93 @@
+// Tests that no reader can change the settings or the declared defaults of another.
+import { config, flags } from '@conclave/recipes';
+import { firstValueFrom } from 'rxjs';
+import { expect, test } from 'vitest';
+import { z } from 'zod';
+import { copyOf } from './copier.ts';
+
+const many = Array.from({ length: 1_000 }, (_, at) => `user-${at}`);
+const schema = z.object({
+  search: z.object({ headers: z.record(z.string(), z.string()), url: z.string().transform((text) => new URL(text)) }),
+  hosts: z.array(z.object({ name: z.string() })),
+  access: z.object({ users: z.array(z.string()) }),
+  zones: z.array(z.string()).transform((names) => new Set(names)),
+  limits: z.record(z.string(), z.array(z.number())).transform((all) => new Map(Object.entries(all))),
+  since: z.coerce.date(),
+});
+const fixed = {
+  search: { headers: {}, url: 'http://search.test' },
+  hosts: [{ name: 'a' }],
+  access: { users: many },
+  zones: ['eu'],
+  limits: { eu: [1] },
+  since: '2030-01-01',
+};
+type Settings = z.output<typeof schema>;
+
+function spoil(mine: Settings): void {
+  mine.search.headers['authorization'] = 'token';
+  mine.hosts[0]!.name = 'b';
+  mine.access.users.shift();
+  mine.zones.clear();
+  mine.limits.get('eu')?.push(2);
+  mine.since.setFullYear(1999);
+}
+
+test('a change of a value stays in that copy', async () => {
+  await using settings = await config(undefined, 'cart', { schema, fixed });
+  const mine = settings.value;
+  spoil(mine);
+  expect(mine.access.users).toHaveLength(999);
+  expect(settings.value).toEqual(schema.parse(fixed));
+  expect(settings.value.search.url).toBe(mine.search.url);
+});
+
+test('neither a subscriber nor its selector changes the settings, or causes another emission', async () => {
+  await using settings = await config(undefined, 'cart', { schema, fixed });
+  const seen: unknown[] = [];
+  settings.select((all) => all.access).subscribe(({ users }) => seen.push(users.shift()));
+  await firstValueFrom(settings.select(spoil));
+  await settings.write('zones', ['us'], { layer: 'service' });
+  expect(seen).toEqual(['user-0']);
+  expect(settings.value).toEqual(schema.parse({ ...fixed, zones: ['us'] }));
+});
+
+test('a copy with a large list can be cloned, frozen and assigned to', () => {
+  const value = { port: 1, users: many };
+  const copy = (): typeof value => copyOf(value, true);
+  expect(structuredClone(copy())).toEqual(value);
+  expect(Object.freeze(copy()).users).toEqual(many);
+  expect(Object.assign(copy(), { users: [] })).toEqual({ port: 1, users: [] });
+});
+
+test('a large list is copied only for its reader', () => {
+  let reads = 0;
+  const slice = (): string[] => {
+    reads++;
+    return [...many];
+  };
+  const users = Object.assign([...many], { slice });
+  const value = { port: 1, access: { users } };
+  expect(copyOf(value, true).port).toBe(1);
+  expect(reads).toBe(0);
+  expect(copyOf(value, true).access.users).toHaveLength(1_000);
+  expect(reads).toBe(1);
+});
+
+test('copies odd objects without calling their getters, and shares instances of subclasses', () => {
+  class Hosts extends Array<string> {}
+  const value = { hosts: new Hosts(), bare: Object.create(null), named: JSON.parse('{"__proto__":{"a":1}}'), self: {} };
+  value.self = value;
+  const copy = copyOf(Object.defineProperty(value, 'late', { get: () => expect.fail('it was read') }), true);
+  expect(copy.hosts).toBe(value.hosts);
+  expect(Object.getPrototypeOf(copy.bare)).toBeNull();
+  expect(Object.entries(copy.named)).toEqual([['__proto__', { a: 1 }]]);
+});
+
+test('a declared default is a frozen copy', async () => {
+  const upstream = { headers: { accept: 'text/plain' } };
+  const shop = await flags(undefined, 'shop', { fixed: {}, defaults: { upstream } });
+  expect(Reflect.set(shop.value('upstream').headers, 'authorization', 'token')).toBe(false);
+  upstream.headers.accept = 'text/html';
+  expect(shop.value('upstream')).toEqual({ headers: { accept: 'text/plain' } });
+});

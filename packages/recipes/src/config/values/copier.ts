@@ -1,0 +1,121 @@
+import { isDate, isMap, isSet } from 'node:util/types';
+import { isPlain } from './setting.ts';
+
+/** Makes copies of one value. */
+interface Copier {
+  /** Number of values within it. */
+  readonly size: number;
+  copy(isLazy: boolean): unknown;
+}
+
+/** Size above which a field is not copied for a reader who may want another one. */
+const lazyAbove = 128;
+
+const copiers = new WeakMap<object, Copier | undefined>();
+
+/**
+ * Returns a copy of settings, so that no reader can change those of another. Copies plain objects, arrays, Maps, Sets and Dates, and
+ * shares other instances. The original must not change after the first call.
+ *
+ * @param isLazy - leaves large fields until they are read
+ */
+export function copyOf<T>(value: T, isLazy: boolean): T {
+  if (typeof value !== 'object' || value === null) return value;
+  if (!copiers.has(value)) copiers.set(value, copierOf(value, []));
+  return (copiers.get(value)?.copy(isLazy) ?? value) as T;
+}
+
+/**
+ * Prepares the copying of a value. Returns undefined for one that is shared.
+ *
+ * @param above - objects that contain the value. A circular reference leads to the original
+ */
+function copierOf(value: unknown, above: readonly unknown[]): Copier | undefined {
+  if (typeof value !== 'object' || value === null || above.includes(value)) return undefined;
+  const within = [...above, value];
+  if (isPlain(value)) return objectCopier(value, within);
+  // An instance of a subclass has a further prototype.
+  if (Object.getPrototypeOf(Object.getPrototypeOf(Object.getPrototypeOf(value))) !== null) return undefined;
+  if (isDate(value)) return { size: 1, copy: () => new Date(value) };
+  if (Array.isArray(value)) return listCopier(value, within, (items) => items);
+  if (isSet(value)) return listCopier([...value], within, (items) => new Set(items));
+  return isMap(value) ? listCopier([...value], within, (entries) => new Map(entries as [unknown, unknown][])) : undefined;
+}
+
+function listCopier(items: readonly unknown[], above: readonly unknown[], make: (items: unknown[]) => unknown): Copier {
+  const parts = partsOf(items.entries(), above);
+  return {
+    size: items.length + sizeOf(parts),
+    copy(isLazy) {
+      const copy = items.slice();
+      for (const { name, copier } of parts) copy[name] = copier.copy(isLazy);
+      return make(copy);
+    },
+  };
+}
+
+function objectCopier(value: Record<string, unknown>, above: readonly unknown[]): Copier {
+  const entries = Object.entries(Object.getOwnPropertyDescriptors(value));
+  const parts = partsOf(
+    entries.map(([name, field]) => [name, field.value]),
+    above,
+  );
+  const small = parts.filter(({ copier }) => copier.size <= lazyAbove);
+  const large = parts.filter(({ copier }) => copier.size > lazyAbove).map(({ name, copier }) => ({ name, field: lazyField(copier) }));
+  const blankOfAll = blankOf(value, []);
+  const blankOfSmall =
+    large.length === 0
+      ? blankOfAll
+      : blankOf(
+          value,
+          large.map(({ name }) => name),
+        );
+  return {
+    size: entries.length + sizeOf(parts),
+    copy(isLazy) {
+      const copy = isLazy ? blankOfSmall() : blankOfAll();
+      for (const { name, copier } of isLazy ? small : parts) copy[name] = copier.copy(isLazy);
+      if (isLazy) for (const { name, field } of large) Object.defineProperty(copy, name, field);
+      return copy;
+    },
+  };
+}
+
+/** Returns a function that makes shallow copies without some fields. Turning a field into an accessor would be much slower than adding one. */
+function blankOf(value: object, omitted: readonly string[]): () => Record<string, unknown> {
+  const prototype = Object.getPrototypeOf(value);
+  const fields = Object.getOwnPropertyDescriptors(value);
+  for (const name of omitted) delete fields[name];
+  for (const field of Object.values(fields)) Object.assign(field, { configurable: true }, 'value' in field && { writable: true });
+  const create = (): Record<string, unknown> => Object.create(prototype, fields);
+  if (prototype === null || !Object.values(fields).every((field) => 'value' in field && field.enumerable === true)) return create;
+  const model = { ...create() };
+  return () => ({ ...model });
+}
+
+/** Returns accessors that copy a field when it is first read. They stay in place, because the reader may have frozen its copy. */
+function lazyField(copier: Copier): PropertyDescriptor {
+  const values = new WeakMap<object, unknown>();
+  return {
+    enumerable: true,
+    configurable: true,
+    get(this: object) {
+      if (!values.has(this)) values.set(this, copier.copy(true));
+      return values.get(this);
+    },
+    set(this: object, value: unknown) {
+      values.set(this, value);
+    },
+  };
+}
+
+function partsOf<Name>(entries: Iterable<[Name, unknown]>, above: readonly unknown[]): readonly { name: Name; copier: Copier }[] {
+  return [...entries].flatMap(([name, value]) => {
+    const copier = copierOf(value, above);
+    return copier === undefined ? [] : [{ name, copier }];
+  });
+}
+
+function sizeOf(parts: readonly { readonly copier: Copier }[]): number {
+  return parts.reduce((sum, { copier }) => sum + copier.size, 0);
+}
