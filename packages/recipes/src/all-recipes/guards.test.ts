@@ -24,9 +24,16 @@ const takes: Record<string, Take> = {
     const items = await queue(client, 'work');
     await items.add(1);
     return await new Promise((resolve) => {
-      const consumer = items.consume(async ({ guard }) => {
-        await new Promise<void>((finish) => resolve({ guard, end: async () => await Promise.all([finish(), (await consumer).close()]) }));
-      });
+      const consumer = items.consume(
+        ({ guard }) =>
+          new Promise<void>((finish) => {
+            const end = async (): Promise<void> => {
+              finish();
+              await (await consumer).close();
+            };
+            resolve({ guard, end });
+          }),
+      );
     });
   },
   'a shard': (client) =>

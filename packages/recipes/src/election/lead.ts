@@ -155,7 +155,8 @@ export async function lead(
           if (onError === undefined) throw error;
         }
         hasFailed = true;
-        await (onError ?? warn)(error);
+        if (onError === undefined) warn(error);
+        else await onError(error);
         if (isClosing) return;
         hasFailed = false;
         await rest(campaignAgainMs);
