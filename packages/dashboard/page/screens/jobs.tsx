@@ -173,7 +173,9 @@ function Job({ job }: { job: JobRow }) {
             ...(definition && {
               Retries: definition.retries,
               'Time limit': definition.timeLimitMs === null ? 'none' : elapsed(definition.timeLimitMs),
-              'Missed times': { skip: 'skipped, unless the last one is recent', last: 'the last one runs', all: 'all run' }[definition.missed],
+              'Missed times': { skip: 'skipped, unless the last one is recent', last: 'the last one runs', all: 'all run' }[
+                definition.missed
+              ],
             }),
           }}
         />
