@@ -134,7 +134,7 @@ describe.each(lines)('backups and etcd %s', (line) => {
 
   async function restoreInOurs(file: string, options: { skipHashCheck?: boolean; bumpRevision?: number } = {}): Promise<Side> {
     const dataDir = newPath();
-    await restoreBackup(file, { dataDir, ...options });
+    await restoreBackup(file, { dataDir, bumpRevision: 0, ...options });
     return startOurs(dataDir);
   }
 
@@ -161,7 +161,9 @@ describe.each(lines)('backups and etcd %s', (line) => {
     }
     const theirs = await save(etcd);
     const dataDir = newPath();
-    expect(await conclaveServer('restore', theirs, '--data-dir', dataDir)).toContain(`at revision ${await etcd.revision()} `);
+    expect(await conclaveServer('restore', theirs, '--data-dir', dataDir, '--bump-revision=0')).toContain(
+      `at revision ${await etcd.revision()} `,
+    );
     await using last = await startOurs(dataDir);
     const expected = await first.content();
     expect(expected.length).toBeGreaterThan(size.steps);

@@ -33,7 +33,7 @@ test(`backs up and restores ${keyCount} keys in bounded memory, across a defragm
   }
   await writeFile(file, interrupted());
   await source.stop();
-  const restore = ['--max-old-space-size=192', serverScript(), 'restore', file, '--data-dir', dataDir];
+  const restore = ['--max-old-space-size=192', serverScript(), 'restore', file, '--data-dir', dataDir, '--bump-revision=0'];
   await timed(`restore of ${statSync(file).size} bytes`, promisify(execFile)(process.execPath, restore));
 
   const child = fork(fileURLToPath(new URL('./measured-server.ts', import.meta.url)), [dataDir], {

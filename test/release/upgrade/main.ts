@@ -88,7 +88,7 @@ async function backupOf({ endpoint }: ClusterMember): Promise<Buffer> {
 
 /** Restores a backup or a data dir with this checkout, and returns a backup of the result. */
 async function restored(source: string, dataDir: string): Promise<Buffer> {
-  assert.match(await run(current, 'restore', source, `--data-dir=${dataDir}`), /^0 /);
+  assert.match(await run(current, 'restore', source, `--data-dir=${dataDir}`, '--bump-revision=0'), /^0 /);
   assert.equal(readFileSync(join(dataDir, 'FORMAT'), 'utf8'), 'conclave data format 2\n');
   await using server = await startServer({ dataDir });
   await using client = await connect({ endpoints: server.name, transport: server.transport });

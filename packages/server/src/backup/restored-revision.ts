@@ -9,7 +9,7 @@ const revisionsPerMs = 1_000;
 const clockRevisionMax = bumpedRevisionMax - 2 ** 48;
 
 /**
- * Returns the revision at which `serve restore` begins by default. See `serve/DESIGN.md` for the reasons.
+ * Returns the revision at which a restore begins by default. See `serve/DESIGN.md` for the reasons.
  *
  * @param highest - the highest revision in the source, the data dir and the backup folder
  */

@@ -75,8 +75,9 @@ test.for([
   ['--help', 0, '--bump-revision'],
   ['other.db', 2, 'exactly one file'],
   ['--wal-dir wal', 2, 'not defined: -wal-dir'],
-  ['--bump-revision 5', 1, 'must be given together'],
-  ['--mark-compacted', 1, 'must be given together'],
+  ['--bump-revision 5 --mark-compacted=false', 1, 'leave out --mark-compacted'],
+  ['--bump-revision 0 --mark-compacted', 1, 'leave out --mark-compacted'],
+  ['--initial-cluster default=http://localhost:2380,b=http://b:2380', 1, 'restore each with --bump-revision'],
   ['--mark-compacted --bump-revision -5', 2, 'invalid value'],
   ['--mark-compacted --bump-revision 9007199254740991', 1, 'choose a smaller one'],
   ['--name a --initial-cluster b=http://b:2380', 1, 'couldn\'t find local name "a"'],
@@ -115,4 +116,22 @@ test('restore prints the quota that the data needs, and whether the default is e
   expect(restoredText(large, 'data')).toContain(
     'takes 3.0 GB, and needs --quota-backend-bytes 6000000000 or more. The default of 2 GiB is too small',
   );
+});
+
+test.for([
+  [[], /at revision \d{15} /],
+  [['--bump-revision=0'], /at revision 2 /],
+  [['--bump-revision=5'], /at revision 7 /],
+] as const)('restore of a single member with %j ends %s', async ([flags, revision]) => {
+  expect((await runBackupCommand('restore', [saved(backup), `--data-dir=${newPath()}`, ...flags])).text).toMatch(revision);
+});
+
+test('the bump that a refusal prints gives several members one cluster and a high revision', async () => {
+  const restore = async (name: string, ...flags: string[]): Promise<string> => {
+    const own = [`--name=${name}`, `--initial-advertise-peer-urls=http://${name}:2380`, `--data-dir=${newPath()}`];
+    return (await runBackupCommand('restore', [saved(backup), '--initial-cluster=a=http://a:2380,b=http://b:2380', ...own, ...flags])).text;
+  };
+  const flags = /--bump-revision \d+/.exec(await restore('a'))![0].split(' ');
+  const [cluster] = /of cluster \w+ at revision \d{15} /.exec(await restore('a', ...flags))!;
+  expect(await restore('b', ...flags)).toContain(cluster);
 });

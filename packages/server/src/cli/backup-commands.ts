@@ -21,12 +21,17 @@ const restoreFlags = {
   initialCluster: { ...addressSettings.initialCluster, help: "All members of the new cluster: 'name=url,...'. Default: this member." },
   clusterToken: addressSettings.clusterToken,
   skipHashCheck,
-  bumpRevision: { flag: 'bump-revision', type: 'count', default: 0, help: 'Raise the revision by this number. Needs --mark-compacted.' },
+  bumpRevision: {
+    flag: 'bump-revision',
+    type: 'count',
+    default: undefined as number | undefined,
+    help: 'Raise the revision by this number, and compact there. 0 keeps it, for a move. Default: by the clock, for a single member.',
+  },
   markCompacted: {
     flag: 'mark-compacted',
     type: 'boolean',
-    default: false,
-    help: 'Compact at the raised revision, so that watchers start over.',
+    default: undefined as boolean | undefined,
+    help: 'Has no effect: a raised revision is always compacted, so that watchers start over.',
   },
   salvage: {
     flag: 'salvage',
@@ -121,11 +126,13 @@ function splitFiles(flags: readonly Setting[], argv: readonly string[]): { reado
 }
 
 function restoreOptionsOf(given: Pick<GivenFlags, 'values'>): RestoreOptions {
-  const { dataDir, initialCluster, markCompacted, mapBytes: _mapBytes, ...options } = valuesOf(restoreFlags, given);
-  const { name, peerUrls, bumpRevision } = options;
-  if (markCompacted !== bumpRevision > 0) throw new UsageError(1, '--bump-revision and --mark-compacted must be given together');
+  const { dataDir, initialCluster, markCompacted, bumpRevision, mapBytes: _mapBytes, ...options } = valuesOf(restoreFlags, given);
+  const { name, peerUrls } = options;
+  if (markCompacted === (bumpRevision === 0))
+    throw new UsageError(1, 'a restore compacts unless --bump-revision is 0: leave out --mark-compacted');
   return {
     ...options,
+    ...(bumpRevision !== undefined && { bumpRevision }),
     dataDir: dataDir || `${name}.etcd`,
     initialCluster: initialCluster === '' ? { [name]: peerUrls } : parseCluster(initialCluster),
   };

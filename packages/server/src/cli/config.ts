@@ -203,7 +203,8 @@ function markdownOf(text: string): string {
 }
 
 function defaultText({ type, default: value }: Setting): string {
-  return type === 'duration' ? durationText(Number(value)) : String(value);
+  const text = type === 'duration' ? durationText(Number(value)) : String(value);
+  return value === undefined ? '' : text;
 }
 
 function optionsOf(given: GivenFlags): ServerOptions & MemberSettings {

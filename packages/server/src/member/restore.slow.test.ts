@@ -55,7 +55,7 @@ test('three restored members form a cluster, and a learner that is added later s
   const dataDir = join(dir.path, 'three');
   const initialCluster = Object.fromEntries(['m1', 'm2', 'm3'].map((name) => [name, [`http://${name}:2380`]]));
   for (const [name, peerUrls] of Object.entries(initialCluster)) {
-    await restoreBackup(file, { dataDir: join(dataDir, name), name, peerUrls, initialCluster });
+    await restoreBackup(file, { dataDir: join(dataDir, name), name, peerUrls, initialCluster, bumpRevision: 0 });
   }
   const shared = { peerNetwork: inProcessPeers(systemRuntime()), strictReconfigCheck: false };
   await using cluster = await startCluster({ ...shared, dataDir });
@@ -87,7 +87,7 @@ test('a bump raises the revision and compacts there, and outlasts a restart and 
   await expect(client.maintenance.validateDowngrade('3.6')).rejects.toThrow('write any key first');
   expect((await client.put('next', 'write')).revision).toBe(BigInt(revision + 1));
   expect(await client.maintenance.validateDowngrade('3.6')).toBe('3.7');
-  const second = await restoreBackup(again, { dataDir: join(dir.path, 'bumped again') });
+  const second = await restoreBackup(again, { dataDir: join(dir.path, 'bumped again'), bumpRevision: 0 });
   expect(second.revision).toBe(revision);
   // All three have the same URLs and token.
   expect(new Set([original.clusterId, bumped.clusterId, second.clusterId]).size).toBe(3);
@@ -135,10 +135,10 @@ test('refuses a damaged data dir, names its file and the other sources, and crea
 
 test('restores from a data dir of another user, and creates nothing in it', async () => {
   const source = join(dir.path, 'foreign');
-  await restoreBackup(file, { dataDir: source });
+  await restoreBackup(file, { dataDir: source, bumpRevision: 0 });
   for (const folder of ['', 'member', 'member/state']) chmodSync(join(source, folder), 0o755);
   if (systemHas('root')) chownSync(source, 1000, 1000);
-  expect(await restoreBackup(source, { dataDir: join(dir.path, 'own') })).toMatchObject({ revision: 7 });
+  expect(await restoreBackup(source, { dataDir: join(dir.path, 'own'), bumpRevision: 0 })).toMatchObject({ revision: 7 });
   expect(readdirSync(source)).toEqual(['FORMAT', 'member']);
 });
 
@@ -204,7 +204,7 @@ test.runIf(systemHas('links'))('restores through a link to another disk', async 
   const dataDir = join(dir.path, 'link');
   mkdirSync(disk);
   symlinkSync(disk, dataDir);
-  await restoreBackup(file, { dataDir });
+  await restoreBackup(file, { dataDir, bumpRevision: 0 });
   await using server = await startServer({ dataDir });
   expect(await contentOf(server)).toEqual(original.content);
 });

@@ -49,12 +49,13 @@ export interface RestoreOptions extends VerifyOptions, Pick<ServerOptions, 'name
   readonly dataDir: string;
   /**
    * Raises the revision by this number and compacts there. Revisions and fencing tokens then stay above those that were handed
-   * out after the backup, and watchers start over. Default: 0, which keeps the revision and the history.
+   * out after the backup, and watchers start over. 0 keeps the revision and the history, for a move that loses no writes. Default:
+   * derived from the clock, so that tokens have 15 digits. Several members need the same number, and the error without one suggests it.
    */
   readonly bumpRevision?: number;
   /**
    * Takes what is intact from a damaged data dir, for a single member without a backup. Drops the history, and leases with their
-   * keys. Without `bumpRevision`, raises the revision as `conclave serve restore` does, to 15 digits. Holds all live keys and values
+   * keys. Raises the revision by the clock also with a `bumpRevision` of 0. Holds all live keys and values
    * in memory, and blocks the thread while it reads them. Default: false.
    */
   readonly salvage?: boolean;
@@ -115,22 +116,31 @@ export async function verifyBackup(file: string, options: VerifyOptions = {}): P
  *
  * @param source - a backup of Conclave or etcd, or the data directory of a stopped member of Conclave
  * @throws BackupError; StorageError `data-dir-locked` if the source is in use; StateCorruptionError if it is a damaged data dir, or
- * cannot be salvaged; TypeError for an invalid option
+ * cannot be salvaged; TypeError for an invalid option, or for several members without `bumpRevision`
  *
  * @example
- * await restoreBackup('backup.db', { dataDir: 'restored', bumpRevision: 1_000_000_000 });
+ * await restoreBackup('backup.db', { dataDir: 'restored' });
  * await using server = await startServer({ dataDir: 'restored' });
  */
 export async function restoreBackup(source: string, options: RestoreOptions): Promise<RestoredMember> {
   restoreOptions.check(options);
-  const { bumpRevision = 0 } = options;
+  const { bumpRevision, runtime = systemRuntime() } = options;
   if (!options.dataDir) throw new TypeError('restoreBackup needs the option dataDir');
   checkPath('dataDir', options.dataDir);
   checkPath('the source of restoreBackup', source);
-  if (!Number.isSafeInteger(bumpRevision) || bumpRevision < 0) throw new TypeError('bumpRevision must be a whole number of at least 0');
+  if (!Number.isSafeInteger(bumpRevision ?? 0) || (bumpRevision ?? 0) < 0)
+    throw new TypeError('bumpRevision must be a whole number of at least 0');
   if (typeof (options.salvage ?? false) !== 'boolean') throw new TypeError('salvage must be true or false');
   const rootPassword = generatedPasswordOf(randomBytes(32));
-  const member = await restoreWithBump(source, { ...options, rootPassword }, () => bumpRevision);
+  const bumpByClock = (own: number): number => {
+    const bump = restoredRevisionOf(own, runtime.wall()) - own;
+    if (options.salvage === true || Object.keys(firstStartOf(options).initialCluster).length === 1) return bump;
+    throw new TypeError(
+      `all members must raise the revision by the same number, or fencing tokens repeat: restore each with --bump-revision ${bump} ` +
+        '(the option bumpRevision). For a move that loses no writes, 0 keeps the revision',
+    );
+  };
+  const member = await restoreWithBump(source, { ...options, rootPassword }, (own) => bumpRevision ?? bumpByClock(own));
   return member.salvage?.areUsersLost === true ? { ...member, rootPassword } : member;
 }
 
