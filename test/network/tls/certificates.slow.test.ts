@@ -10,7 +10,9 @@ import { type ServerOptions, startServer } from '@conclave/server';
 import { CertificateAuthority, captureWarnings, eventually, freePort } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, expect, test } from 'vitest';
+import { parseConfig } from '../../../packages/server/src/cli/config.ts';
 import { mayComeFrom } from '../../../packages/server/src/tls/certificate-names.ts';
+import { inProcessPeers } from '../../../packages/server/src/transport/in-process.ts';
 import { CertificateFiles } from './certificate-files.ts';
 import { calendarRuntime, loggingRuntime, portOf, probe, probePlainly } from './probe.ts';
 
@@ -210,6 +212,29 @@ test.each<[string, ServerOptions, string[]]>([
   using warnings = captureWarnings();
   await (await startServer(options)).close();
   expect(warnings.all.map(({ code }) => code)).toEqual(codes);
+});
+
+test.each<ServerOptions>([
+  { listen: '127.0.0.1:0', trustedCaFile: caFile },
+  { listen: 'http://localhost:2379', clientCertAuth: true },
+  { listen: [], listenHttp: '127.0.0.1:0', trustedCaFile: caFile },
+  { listenPeers: 'http://127.0.0.1:0', peerTrustedCaFile: caFile },
+])('refuses to demand certificates on a side without TLS: %j', async (options) => {
+  await expect(startServer({ ...served, ...options })).rejects.toThrow(/certificates are demanded.*write https:.*leave out --/);
+});
+
+test('demands certificates beside a plain URL, and on a side without URLs', async () => {
+  const demands = { trustedCaFile: caFile, peerTrustedCaFile: caFile };
+  await using server = await startServer({ ...served, ...demands, listen: [listen, `127.0.0.1:${await freePort()}`], log: false });
+  expect(server.endpoints).toHaveLength(2);
+});
+
+test('demands certificates on a side that the command leaves at its default', async () => {
+  const command = parseConfig([`--peer-trusted-ca-file=${caFile}`], {});
+  const { listenPeers = [] } = command.kind === 'serve' ? command.options : {};
+  const options = { peerTrustedCaFile: caFile, peerNetwork: inProcessPeers(systemRuntime()), log: false } as const;
+  await (await startServer({ ...options, listenPeers })).close();
+  await expect(startServer({ ...options, listenPeers: listenPeers.slice() })).rejects.toThrow('peer certificates are demanded');
 });
 
 test('allows only TLS 1.3 if no cipher suite of TLS 1.2 is named', async () => {

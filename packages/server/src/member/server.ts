@@ -20,7 +20,7 @@ import type { MemberIdentity } from '../membership/founders.ts';
 import { checkUrl } from '../membership/member-url.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { refusal } from '../refusal.ts';
-import { drainMs, type MemberSettings } from '../settings.ts';
+import { addressSettings, drainMs, type MemberSettings } from '../settings.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Fatal } from '../storage/contract.ts';
 import { type IssuedTls, MemberTls } from '../tls/member-tls.ts';
@@ -201,7 +201,12 @@ export class EmbeddedServer implements ConclaveServer {
     const urls = { client: [...urlsOf(listen), ...urlsOf(listenHttp)], metrics: urlsOf(listenMetrics), peer: urlsOf(listenPeers) };
     for (const url of [...urls.client, ...urls.metrics]) parseListenUrl(url);
     for (const url of advertise) checkUrl(url);
-    this.#tls = new MemberTls(this.#runtime, this.#settings, urls, this.#supervision?.certificates);
+    // For a flag that is not given, the command passes the very list of the defaults.
+    const given = {
+      client: listen === addressSettings.listen.default ? urlsOf(listenHttp) : urls.client,
+      peer: listenPeers === addressSettings.listenPeers.default ? [] : urls.peer,
+    };
+    this.#tls = new MemberTls(this.#runtime, this.#settings, { ...urls, given }, this.#supervision?.certificates);
     // After a disk failure, the work may never settle.
     return await Promise.race([this.#ended, this.#startMember(this.#tls)]);
   }

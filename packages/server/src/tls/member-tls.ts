@@ -3,13 +3,15 @@ import type { Runtime } from '@conclave/wire';
 import type { MemberSettings } from '../settings.ts';
 import { Credentials } from './credentials.ts';
 import type { IssuedCertificates } from './pem.ts';
-import { isSecureUrl, issuedPolicyOf, policyOf, unprotected, warnAboutGaps } from './policy.ts';
+import { demandingFlags, isSecureUrl, issuedPolicyOf, policyOf, unprotected, warnAboutGaps } from './policy.ts';
 
 /** The URLs at which a member listens. */
 export interface MemberUrls {
   readonly client: readonly string[];
   readonly metrics: readonly string[];
   readonly peer: readonly string[];
+  /** URLs of each side without the defaults of the command. Default: all. */
+  readonly given?: Readonly<Record<'client' | 'peer', readonly string[]>>;
 }
 
 /** Sources of the certificates that a member issues itself. Each handshake asks them. */
@@ -25,7 +27,7 @@ export class MemberTls {
   /** Exists without a certificate too, because any other member may have an https URL. */
   readonly peer: Credentials;
   readonly #runtime: Runtime;
-  readonly #urls: Omit<MemberUrls, 'metrics'>;
+  readonly #urls: Pick<MemberUrls, 'client' | 'peer'>;
   readonly #years: number;
 
   /** @throws TypeError for flags that do not fit the URLs, and for files that are missing or invalid */
@@ -39,11 +41,19 @@ export class MemberTls {
     this.peer = new Credentials(runtime, peer, settings);
     for (const policy of [client, peer]) {
       const { side, pair, isSelfSigned, requiresCertificate } = policy;
+      const hasTls = this.#urls[side].some(isSecureUrl);
+      const given = (urls.given ?? urls)[side];
+      if (requiresCertificate && !hasTls && given.length > 0) {
+        throw new TypeError(
+          `${side} certificates are demanded, but ${given.join(', ')} has no TLS and would admit everyone: write https:// or unixs://. ` +
+            `To serve without TLS, leave out ${demandingFlags(side)}`,
+        );
+      }
       warnAboutGaps(runtime.log, policy, settings);
       const plain = urls[side].filter((url) => !isSecureUrl(url));
       if (plain.length > 0 && (pair.length > 0 || issued !== undefined || isSelfSigned || requiresCertificate)) {
         // A plain URL next to one with TLS is a choice, unless it bypasses the check of certificates.
-        const isMistake = requiresCertificate || !this.#urls[side].some(isSecureUrl);
+        const isMistake = requiresCertificate || !hasTls;
         runtime.log.warn(
           { ...(isMistake && { code: unprotected }), urls: plain },
           `these ${side} URLs have no TLS and ask for no certificate: write https:// to protect them`,

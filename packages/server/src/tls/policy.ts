@@ -105,6 +105,11 @@ export function issuedPolicyOf(side: TlsPolicy['side'], settings: MemberSettings
   return side === 'peer' ? { ...policy, requiresCertificate: true, checksAddress: false } : policy;
 }
 
+/** Names the flags that demand a certificate from the other end. */
+export function demandingFlags(side: TlsPolicy['side']): string {
+  return flagsOf([settingNames[side].auth, settingNames[side].authorities]);
+}
+
 /** Warning code for TLS settings that leave a member open. */
 export const unprotected = 'CONCLAVE_NOT_PROTECTED';
 
