@@ -17,14 +17,16 @@ const outputWaitMs = 1_000;
 const hasGroups = process.platform !== 'win32';
 
 /**
- * Runs `--backup-command` in the shell. Rejects unless it exits with 0. The time limit and the signal also end its children.
+ * Runs `--backup-command` in the shell. Rejects unless it and each program of its pipes exit with 0. The time limit and the signal
+ * also end its children.
  * The output may hold credentials, so only the log and the error's cause have it: the message is shown without a login.
  */
-export function runBackupCommand(command: string, { runtime, file, timeLimitMs, signal }: CommandOptions): Promise<void> {
+export async function runBackupCommand(command: string, { runtime, file, timeLimitMs, signal }: CommandOptions): Promise<void> {
   signal.throwIfAborted();
   const { CONCLAVE_SECRET_FILE: _, ...inherited } = process.env;
-  const child = spawn(command, {
-    shell: true,
+  const isPiped = hasPipe(command);
+  const child = spawn(isPiped ? `set -o pipefail; ${command}` : command, {
+    shell: isPiped ? shellWithPipefail() : true,
     detached: hasGroups,
     stdio: ['ignore', 'pipe', 'pipe'],
     env: { ...inherited, CONCLAVE_BACKUP_FILE: file },
@@ -35,22 +37,13 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
       output = (output + text).slice(-quotedLength);
     });
   }
-  let errorOutput = '';
-  child.stderr?.on('data', (text: string) => {
-    errorOutput = (errorOutput + text).slice(-quotedLength);
-  });
-  return new Promise((resolve, reject) => {
+  await new Promise<void>((resolve, reject) => {
     const end = (problem?: string): void => {
       timer.cancel();
       signal.removeEventListener('abort', abort);
       child.removeAllListeners('close');
       child.stdout?.destroy();
       child.stderr?.destroy();
-      if (problem === undefined && errorOutput.trim() !== '')
-        runtime.log.warn(
-          { code: 'CONCLAVE_BACKUP_COMMAND_OUTPUT', file },
-          `--backup-command exited with 0, but check its copy, because a pipe succeeds if its last program does. Its error output ends with: ${errorOutput.trim()}`,
-        );
       const cure = `See its output in the log, or try it by hand with CONCLAVE_BACKUP_FILE=${shellWord(file)}`;
       const cause = new Error(output.trim() === '' ? 'it printed nothing' : `its output ends with: ${output.trim()}`);
       if (problem === undefined) resolve();
@@ -78,6 +71,23 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
       child.on('close', finish);
     });
   });
+}
+
+/** Ignores a `|` that is escaped, a part of `||` or `>|`, or in quotes that hold no command. */
+function hasPipe(command: string): boolean {
+  const inert = hasGroups ? /\\.|'[^']*'|"(?:\\.|[^"\\])*"|[|>]\|/gs : /\^.|"[^"]*"|\|\|/gs;
+  return command.replace(inert, (part) => (/^".*(\$\(|`)/s.test(part) ? part : '')).includes('|');
+}
+
+/** Finds a shell in which a pipe fails if any of its programs does. Debian's `sh` and `cmd.exe` look only at the last one. */
+function shellWithPipefail(): string {
+  const canCheck = (shell: string): boolean => spawnSync(shell, ['-c', 'set -o pipefail'], { stdio: 'ignore' }).status === 0;
+  const shell = hasGroups ? ['/bin/sh', 'bash'].find(canCheck) : undefined;
+  if (shell !== undefined) return shell;
+  throw new Error(
+    `--backup-command has failed, because no shell here can check all programs of its pipe: ${hasGroups ? 'install bash, or ' : ''}` +
+      'move the pipe into a script that checks them',
+  );
 }
 
 function killWithChildren(pid: number): void {

@@ -1,3 +1,4 @@
+import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { PutRequest } from '@conclave/protocol';
@@ -375,14 +376,26 @@ describe.runIf(systemHas('posix'))('the command', () => {
     expect(readFileSync(file, 'utf8')).toBe('[]\n');
   });
 
-  test.each([
-    ['{ echo no key >&2; false; } | cat', [expect.stringContaining('no key')]],
-    ['echo copied | cat', []],
-  ])('warns only of the error output of "%s", which exits with 0', async (command, messages) => {
-    const runtime = new VirtualRuntime();
-    using warn = vi.spyOn(runtime.log, 'warn');
-    await runBackupCommand(command, { runtime, file: 'a.db', timeLimitMs: 1, signal: new AbortController().signal });
-    expect(warn.mock.calls.map(([, message]) => message)).toEqual(messages);
+  const run = (command: string): Promise<void> =>
+    runBackupCommand(command, { runtime: new VirtualRuntime(), file: 'a.db', timeLimitMs: 1, signal: new AbortController().signal });
+
+  test.each(['false | cat', 'true && false|cat|cat', 'true\nfalse | cat', 'copy="$(false | cat)"', `echo "it's" | false | echo "it's"`])(
+    'fails if an early program of the pipe %j does',
+    async (command) => {
+      await expect(run(command)).rejects.toThrow('exited with 1');
+    },
+  );
+
+  test.each(['echo copied | cat', '{ echo notice >&2; } | cat', 'false | cat || true'])('succeeds with %j', async (command) => {
+    await expect(run(command)).resolves.toBeUndefined();
+  });
+
+  test('fails without a shell that can check its pipe, and needs none without a pipe', async ({ skip }) => {
+    skip(spawnSync('/bin/sh', ['-c', 'set -o pipefail']).status === 0, 'sh has pipefail');
+    vi.stubEnv('PATH', scratch());
+    onTestFinished(() => void vi.unstubAllEnvs());
+    await expect(run('echo copied | true')).rejects.toThrow('install bash');
+    await expect(run(`false || echo 'a|b' "c|d" \\|`)).resolves.toBeUndefined();
   });
 
   test('is ended by its time limit, and by a stop', async () => {
