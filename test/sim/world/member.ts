@@ -205,6 +205,7 @@ export class Member {
       dataDir: '/data',
       storage: { disk: this.disk.mount(), backend: () => this.state.mount(), setFormat, ...this.#plan.storage },
       ...this.#plan.settings,
+      autoCompactionRetention: `${this.#plan.settings.autoCompactionRetention}ms`,
       ...(quota !== undefined && { quotaBackendBytes: quota }),
       ...(this.#release === 'old' && { entryVersion: 1 }),
     }).then(

@@ -27,7 +27,10 @@ async function main(): Promise<void> {
   } else {
     const runtime = systemRuntime(openLog(command.log, systemRuntime().wall));
     for (const warning of command.warnings) runtime.log[warning.startsWith(securityMark) ? 'error' : 'warn']({}, warning);
-    await runProcess(runtime, () => explainSlowStart(runtime, startServer({ ...command.options, runtime })));
+    const { autoCompactionMode, autoCompactionRetention: amount } = command.options;
+    // The flag had a unit, so even a short retention is meant.
+    const autoCompactionRetention = autoCompactionMode === 'periodic' && amount > 0 ? `${amount}ms` : amount;
+    await runProcess(runtime, () => explainSlowStart(runtime, startServer({ ...command.options, autoCompactionRetention, runtime })));
   }
 }
 

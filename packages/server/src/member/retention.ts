@@ -21,18 +21,24 @@ export function parseRetention(mode: Retention['autoCompactionMode'], text: stri
   }
 }
 
-/** Returns why a retention must be a mistake; undefined if it may be meant. `isText`: it was given with its unit. */
-export function retentionMistake({ autoCompactionMode, autoCompactionRetention: amount }: Retention, isText: boolean): string | undefined {
+/** Returns why a retention never compacts although it seems to; undefined if it may be meant. etcd's flags accept these too. */
+export function retentionMistake({ autoCompactionMode, autoCompactionRetention: amount }: Retention): string | undefined {
   if (amount === 0 || amount === Number.POSITIVE_INFINITY) return undefined;
   const given = `autoCompactionRetention is ${amount}`;
   if (amount < 0) return `${given}, so the history is never compacted. Write a duration such as '1h', or 0 to keep everything`;
-  if (autoCompactionMode === 'revision') {
-    // A duration of one second is that many nanoseconds.
-    if (Number.isInteger(amount) && amount < 1e9) return undefined;
-    return `${given} revisions, so the history is never compacted. Write a whole number such as 100000, or use a duration with the mode 'periodic'`;
-  }
+  // A duration of one second is that many nanoseconds.
+  if (autoCompactionMode !== 'revision' || (Number.isInteger(amount) && amount < 1e9)) return undefined;
+  return `${given} revisions, so the history is never compacted. Write a whole number such as 100000, or use a duration with the mode 'periodic'`;
+}
+
+/** @throws TypeError for a number of milliseconds that was probably meant as hours or seconds */
+export function checkRetentionUnit(mode: Retention['autoCompactionMode'] | undefined, amount: number | string | undefined): void {
+  if (mode === 'revision' || typeof amount !== 'number' || !(amount > 0)) return;
   // 3600 and 86400 are minutes counted in seconds; nobody chooses them as milliseconds.
   const looksLikeSeconds = amount % 60 === 0 && amount % 500 !== 0;
-  if (isText || (amount >= 1000 && !looksLikeSeconds)) return undefined;
-  return `${given} ms, so watches that lag further fail. Write it as a string with its unit, such as '${amount}${amount < 1000 ? 'h' : 's'}'`;
+  if (amount >= 1000 && !looksLikeSeconds) return;
+  throw new TypeError(
+    `autoCompactionRetention is ${amount}, which would erase all history older than ${amount} ms. Write it as a string with its unit, ` +
+      `such as '${amount}${amount < 1000 ? 'h' : 's'}', or '${amount}ms' if you mean that`,
+  );
 }

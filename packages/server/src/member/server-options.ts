@@ -9,7 +9,8 @@ import { parseRetention, retentionMistake } from './retention.ts';
 export interface ServerOptions extends Partial<Omit<MemberSettings, 'autoCompactionRetention'>> {
   /**
    * History to keep. A string is read like the flag `--auto-compaction-retention`: `'30m'`, or `'1'` for one hour. A number is
-   * milliseconds. In the mode `revision`, both are a number of revisions. 0: all.
+   * milliseconds, and is refused if it is below 1000 or looks like seconds, as 3600 does.
+   * In the mode `revision`, both are a number of revisions. 0: all.
    *
    * Default: with `quotaBackendBytes`, all. Without it, the oldest history is compacted when the database reaches 40 % of the default
    * quota; at 90 % while it has history from a backup, or from a release that never compacted by itself.
@@ -103,15 +104,14 @@ export function checkedSettings(options: ServerOptions, log: Logger): MemberSett
   serverOptions.check(options);
   if (options.dataDir !== undefined) checkPath('dataDir', options.dataDir);
   const { autoCompactionMode = 'periodic', autoCompactionRetention: retention = 0 } = options;
-  const isText = typeof retention === 'string';
-  const autoCompactionRetention = isText ? parseRetention(autoCompactionMode, retention) : retention;
+  const autoCompactionRetention = typeof retention === 'string' ? parseRetention(autoCompactionMode, retention) : retention;
   if (autoCompactionRetention === undefined) {
     throw new TypeError(`autoCompactionRetention must be a duration such as '30m' or '24h', or a whole number, not '${retention}'`);
   }
   const settings = settingsOf({ ...options, autoCompactionRetention });
   const problem = settingsProblem(settings);
   if (problem !== undefined) throw new TypeError(problem);
-  const mistake = retentionMistake(settings, isText);
+  const mistake = retentionMistake(settings);
   if (mistake !== undefined) log.warn({ code: 'CONCLAVE_ODD_RETENTION' }, mistake);
   return settings;
 }

@@ -28,6 +28,7 @@ import { tcpPeerNetwork } from '../transport/tcp.ts';
 import { Listeners } from './listeners.ts';
 import { type MemberStorage, type MemberStorageOptions, openMemberStorage } from './member-storage.ts';
 import { publishAttributes, retryMs } from './publish-attributes.ts';
+import { checkRetentionUnit } from './retention.ts';
 import { type RunningMember, runMember } from './running-member.ts';
 import { salvageCure } from './salvage-report.ts';
 import { checkedSettings, firstStartOf, runtimeOf, type ServerOptions, trimsHistory, urlsOf } from './server-options.ts';
@@ -79,6 +80,7 @@ export interface ConclaveServer extends AsyncDisposable {
  * await using client = await connect({ endpoints: server.name, transport: server.transport });
  */
 export async function startServer(options: ServerOptions = {}): Promise<ConclaveServer> {
+  checkRetentionUnit(options.autoCompactionMode, options.autoCompactionRetention);
   const server = new EmbeddedServer(options);
   try {
     await server.open();

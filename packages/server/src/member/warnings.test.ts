@@ -84,7 +84,7 @@ describe('a server without the option log', () => {
 });
 
 describe('the option log', () => {
-  const odd = { autoCompactionRetention: 1 };
+  const odd = { autoCompactionRetention: -1 };
 
   async function startBoth(options: Pick<ServerOptions, 'log'>): Promise<void> {
     for (const start of [startServer, startCluster]) {
@@ -126,11 +126,6 @@ describe('the option autoCompactionRetention', () => {
     ['periodic', 0, 0, false],
     ['periodic', 1_000, 1_000, false],
     ['periodic', 3_600_000, 3_600_000, false],
-    ['periodic', 1, 1, true],
-    ['periodic', 0.5, 0.5, true],
-    ['periodic', 168, 168, true],
-    ['periodic', 3_600, 3_600, true],
-    ['periodic', 86_400, 86_400, true],
     ['periodic', -1, -1, true],
     ['revision', '1000', 1_000, false],
     ['revision', 1, 1, false],
@@ -139,6 +134,18 @@ describe('the option autoCompactionRetention', () => {
     const log = recordingLog();
     expect(checkedSettings({ autoCompactionMode, autoCompactionRetention }, log).autoCompactionRetention).toBe(amount);
     expect(log.codes).toEqual(isOdd ? ['CONCLAVE_ODD_RETENTION'] : []);
+  });
+
+  it.each([1, 0.5, 168, 3_600, 86_400])('refuses the number %d, and accepts the text that it offers', async (amount) => {
+    for (const start of [startServer, startCluster])
+      await expect(start({ autoCompactionRetention: amount })).rejects.toThrow(`'${amount}ms'`);
+    const runtime = new VirtualRuntime();
+    await runtime.run((await runtime.run(startServer({ runtime, autoCompactionRetention: `${amount}ms` }))).close());
+  });
+
+  it('accepts a small number of revisions', async () => {
+    await (await startServer({ autoCompactionMode: 'revision', autoCompactionRetention: 1 })).close();
+    expect(warnings.all).toEqual([]);
   });
 
   it.each(['1d', 'an hour', '1.5', '-1h', ''])('refuses %j, and shows a valid text', async (autoCompactionRetention) => {
