@@ -78,9 +78,6 @@ export class Lock extends Held {
  * The key is watched only after 40 ms, so `signal` may not abort if someone deletes the key of a lock that is held only briefly. The call
  * still rejects with `lock-lost`, or `release` warns, unless the store refuses the release or takes more than 0.5 s to answer it.
  *
- * Does not use the server's `Lock` RPC. Another client that calls it must give each retry a new lease: as on etcd, the earlier call can
- * delete the key of a retry on the same lease.
- *
  * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`, `lock-nested`, `conflict` for data below `<name>/`
  * @example
  * ```ts

@@ -67,6 +67,8 @@ export class Contention {
   readonly #member: ServedMember;
   readonly #caller: Caller;
   readonly #call: Call;
+  /** Revision of the write that lets this call delete its key, until any other write follows; 0 without one. */
+  #ownedAt = 0;
   #onInterrupt: ((error: Error) => void) | undefined;
   readonly #interrupt = (error: Error): void => this.#onInterrupt?.(error);
 
@@ -84,18 +86,16 @@ export class Contention {
     const lease = await this.#orNewLease(askedLease);
     const key = withSuffix(this.keys.key, lease.toString(16));
     const first = { requestRange: { ...this.#firstByAge(RangeRequest_SortOrder.ASCEND), keysOnly: true } };
-    const { settledContenders: settled } = this.#member;
-    const id = crc32(key);
-    // An earlier call that has failed may be about to delete its key. Writing the key again prevents that.
-    const isUnsettled = {
-      key,
-      target: Compare_CompareTarget.CREATE,
-      result: Compare_CompareResult.NOT_EQUAL,
-      createRevision: settled.get(id) ?? 0,
-    };
-    const claim = { compare: [writtenOnce(key), isUnsettled], success: [{ requestPut: { key, ignoreValue: true, ignoreLease: true } }] };
+    // An earlier call that has failed may be about to delete its key. Writing the key again prevents that. No call deletes a key
+    // of version 2, or one with which a call has had its turn.
+    const isOtherThan = { key, result: Compare_CompareResult.NOT_EQUAL };
+    const isDeletable = [
+      { ...isOtherThan, target: Compare_CompareTarget.VERSION, version: 2 },
+      { ...isOtherThan, target: Compare_CompareTarget.CREATE, createRevision: this.#member.settledContenders.get(crc32(key)) ?? 0 },
+    ];
+    const claim = { compare: isDeletable, success: [claimOf(key)] };
     const { header, responses } = await this.#create(key, {
-      compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: 0 }],
+      compare: [createdAt(key, 0)],
       success: [{ requestPut: { key, value, lease } }, first],
       failure: [{ requestRange: { key } }, first, { requestTxn: claim }],
     });
@@ -106,13 +106,54 @@ export class Contention {
       await this.#undo(key, withdrawalOf(key, Compare_CompareResult.EQUAL, contender.rev), Number.POSITIVE_INFINITY);
       throw refusal('request-canceled');
     }
+    const isFirst = holder?.createRevision === contender.rev;
+    if (existing === undefined) this.#ownedAt = contender.rev;
+    if (isFirst) this.#settle(contender);
+    else if (existing !== undefined && holder !== undefined) {
+      // A retry that waits must be able to leave the queue. It takes the key over, unless a later retry has come or may have its turn.
+      const seenAt = responses[2]?.responseTxn?.succeeded ? (header?.revision ?? 0) : existing.modRevision;
+      const compare = [writtenAt(key, seenAt), createdAt(holder.key, holder.createRevision)];
+      const taken = await this.#txn({ compare, success: [claimOf(key)] });
+      if (taken.succeeded) this.#ownedAt = taken.header?.revision ?? 0;
+    }
+    return { contender, existing, isFirst, header };
+  }
+
+  /**
+   * Waits for the turn of a contender, and tells whether its key still has its place. If the wait fails or the caller is gone by its
+   * end, removes the key, unless a retry has claimed it.
+   */
+  async waitForTurn(contender: Contender): Promise<{ readonly header: RangeResponse['header']; readonly isQueued: boolean }> {
+    const { key, rev } = contender;
+    try {
+      await this.#outlastOlder(contender);
+      const { header, kvs } = await this.read({ key });
+      // A key that was deleted and written again has a later place in the queue.
+      let isQueued = kvs[0]?.createRevision === rev;
+      // Another call with this lease could still fail, and delete the key.
+      if (isQueued && kvs[0]?.modRevision !== this.#ownedAt && !this.#call.isCancelled)
+        isQueued = (await this.#txn(whileQueued(contender, claimOf(key)))).succeeded;
+      if (this.#call.isCancelled) throw refusal('request-canceled');
+      if (isQueued) this.#settle(contender);
+      return { header, isQueued };
+    } catch (error) {
+      await this.#undo(
+        key,
+        { compare: [writtenAt(key, this.#ownedAt)], success: [{ requestDeleteRange: { key } }] },
+        Number.POSITIVE_INFINITY,
+      );
+      throw error;
+    }
+  }
+
+  #settle({ key, rev }: Contender): void {
+    const { settledContenders: settled } = this.#member;
     if (settled.size >= settledMax) settled.delete(settled.keys().next().value as number);
-    settled.set(id, contender.rev);
-    return { contender, existing, isFirst: holder?.createRevision === contender.rev, header };
+    settled.set(crc32(key), rev);
   }
 
   /** Resolves once no older contender is left. Watches only the next older one, so that a release wakes a single call. */
-  async waitForTurn({ rev }: Contender): Promise<void> {
+  async #outlastOlder({ rev }: Contender): Promise<void> {
     for (;;) {
       const { header, kvs } = await this.read({
         ...this.#firstByAge(RangeRequest_SortOrder.DESCEND),
@@ -124,27 +165,19 @@ export class Contention {
     }
   }
 
-  /** Runs a step of a contender. Removes its key if the step fails or the caller is gone by its end. */
-  async leaveOnFailure<T>(contender: Contender, step: () => Promise<T>): Promise<T> {
-    try {
-      const result = await step();
-      if (this.#call.isCancelled) throw refusal('request-canceled');
-      return result;
-    } catch (error) {
-      await this.#undo(contender.key, removalOf(contender), Number.POSITIVE_INFINITY);
-      throw error;
-    }
-  }
-
   /** Deletes the key of a contender, unless it has lost its place. */
   leave(contender: Contender): Promise<TxnResponse> {
-    return this.#txn(removalOf(contender));
+    return this.#txn(whileQueued(contender, { requestDeleteRange: { key: contender.key } }));
   }
 
   /** Changes the value of a contender, unless it has lost its place. */
   async update(contender: Contender, value: Uint8Array): Promise<TxnResponse> {
     const lease = await this.#orNewLease(contender.lease);
-    return this.#txn(whileQueued(contender, { requestPut: { key: contender.key, value, lease } }));
+    const response = await this.#txn(
+      whileQueued(contender, { requestPut: { key: contender.key, value, lease, prevKv: this.#ownedAt > 0 } }),
+    );
+    if (response.responses[0]?.responsePut?.prevKv?.modRevision === this.#ownedAt) this.#ownedAt = response.header?.revision ?? 0;
+    return response;
   }
 
   /** Reads the oldest contender. */
@@ -258,22 +291,26 @@ function mayBeApplied(error: unknown): boolean {
   return (error.trailers[outcomeTrailer] ?? findWireError(error.code, error.message)?.outcome) !== 'not-applied';
 }
 
-function writtenOnce(key: Uint8Array): Init<Compare> {
-  return { key, target: Compare_CompareTarget.VERSION, version: 1 };
+function writtenAt(key: Uint8Array, modRevision: number): Init<Compare> {
+  return { key, target: Compare_CompareTarget.MOD, modRevision };
+}
+
+function createdAt(key: Uint8Array, createRevision: number): Init<Compare> {
+  return { key, target: Compare_CompareTarget.CREATE, createRevision };
+}
+
+function claimOf(key: Uint8Array): Init<RequestOp> {
+  return { requestPut: { key, ignoreValue: true, ignoreLease: true } };
 }
 
 /** Deletes a key of a matching age, unless another call has claimed it. */
 function withdrawalOf(key: Uint8Array, result: Compare['result'], createRevision: number): Init<TxnRequest> {
   const age = { key, target: Compare_CompareTarget.CREATE, result, createRevision };
-  return { compare: [age, writtenOnce(key)], success: [{ requestDeleteRange: { key } }] };
-}
-
-function removalOf(contender: Contender): Init<TxnRequest> {
-  return whileQueued(contender, { requestDeleteRange: { key: contender.key } });
+  return { compare: [age, { key, target: Compare_CompareTarget.VERSION, version: 1 }], success: [{ requestDeleteRange: { key } }] };
 }
 
 function whileQueued({ key, rev }: Contender, operation: Init<RequestOp>): Init<TxnRequest> {
-  return { compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: rev }], success: [operation] };
+  return { compare: [createdAt(key, rev)], success: [operation] };
 }
 
 function withSuffix(bytes: Uint8Array, suffix: string): Uint8Array {

@@ -22,7 +22,8 @@ export function electionRoutes(member: ServedMember, bind: RouteBinder): Service
   return {
     campaign: bind.unary(
       campaign,
-      (request, caller, call) => serveCampaign(new Contention(member, request.name, { caller, call }), request).catch(throwAsUnknown),
+      (request, caller, call) =>
+        serveCampaign(member, new Contention(member, request.name, { caller, call }), request).catch(throwAsUnknown),
       deniedAsUnknown,
     ),
     proclaim: bind.unary(
@@ -56,10 +57,12 @@ function required(leader: LeaderKey | undefined): LeaderKey {
 }
 
 /** Waits until no older candidate is left. As in etcd, the call also succeeds if the caller's lease has ended meanwhile. */
-async function serveCampaign(queue: Contention, { name, lease, value }: CampaignRequest): Promise<CampaignResponse> {
+async function serveCampaign(member: ServedMember, queue: Contention, { name, lease, value }: CampaignRequest): Promise<CampaignResponse> {
   const { contender, existing, isFirst, header } = await queue.join(lease, value);
   if (existing !== undefined && compareBytes(existing.value, value) !== 0) await serveProclaim(queue, contender, value);
-  if (!isFirst) await queue.leaveOnFailure(contender, () => queue.waitForTurn(contender));
+  const isQueued = isFirst || (await queue.waitForTurn(contender)).isQueued;
+  // With a live lease, the caller would never learn that its key is gone.
+  if (!isQueued && member.leases.has(contender.lease)) throw refusal('session-expired');
   return { header, leader: { name, ...contender } };
 }
 

@@ -22,14 +22,10 @@ export function lockRoutes(member: ServedMember, bind: RouteBinder): ServiceRout
 /** Waits for the lock. As in etcd, a caller whose lease ends meanwhile learns of it only when its turn comes. */
 async function serveLock(queue: Contention, lease: bigint): Promise<LockResponse> {
   const { contender, isFirst, header } = await queue.join(lease, new Uint8Array(0));
-  const { key, rev } = contender;
+  const { key } = contender;
   if (isFirst) return { header, key };
-  const own = await queue.leaveOnFailure(contender, async () => {
-    await queue.waitForTurn(contender);
-    return queue.read({ key });
-  });
-  // A key that was deleted and written again has a later place in the queue.
-  if (own.kvs[0]?.createRevision !== rev) throw refusal('session-expired');
+  const own = await queue.waitForTurn(contender);
+  if (!own.isQueued) throw refusal('session-expired');
   return { header: own.header, key };
 }
 

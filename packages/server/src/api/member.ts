@@ -52,7 +52,7 @@ export interface ServedMember {
   readonly movableStreams: Set<{ readonly survivesRefusal: boolean; fail(error: Error): void }>;
   /** Functions that end the calls which wait for a lock or an election. A stopping member calls them instead of waiting. */
   readonly waitingCalls: Set<(error: Error) => void>;
-  /** Create revisions of the keys that recent Lock and Campaign calls have queued here, by the checksum of the key. */
+  /** Create revisions of the keys with which recent Lock and Campaign calls have had their turn here, by the checksum of the key. */
   readonly settledContenders: Map<number, number>;
   readonly memberTable: Pick<MemberTable, 'list' | 'get' | 'clusterVersion'>;
   /** Returns since when the other member has been connected, on `runtime.monotonic()`; undefined: it is not connected. */

@@ -1,5 +1,5 @@
 import { allKeys, Election, KV, Lease, Lock } from '@conclave/protocol';
-import { afterEach, beforeEach, expect, test } from 'vitest';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { VirtualCluster } from '../../test/virtual-cluster.ts';
 
 const { lock, unlock } = Lock.methods;
@@ -76,4 +76,50 @@ test('an observer that does not read is sent nothing more, and continues with th
   stream.resume();
   await world.runtime.advance(100);
   expect([versions[0], versions.includes(10), versions.at(-1)]).toEqual([1, false, 11]);
+});
+
+describe.each([
+  ['Lock', lock],
+  ['Campaign', campaign],
+] as const)('%s with the lease of an earlier call', (_name, { path }) => {
+  /** Starts a call of the second lease. Without a value, the requests of both services have the same bytes. */
+  async function call(member: string, value = ''): Promise<{ code?: number; cancel(): Promise<void> }> {
+    const request = campaign.input.encode({ name, lease: 2n, value: Buffer.from(path === lock.path ? '' : value) });
+    const pending = world.network.transport(member).unary(path, request, {}, ({ code }) => void Object.assign(result, { code }));
+    const result = {
+      async cancel() {
+        pending.cancel();
+        await world.runtime.advance(100);
+      },
+    };
+    await world.runtime.advance(100);
+    return result;
+  }
+
+  async function release(): Promise<void> {
+    await world.ask('a', unlock, { key: Buffer.from('n/1') });
+    await world.runtime.advance(100);
+  }
+
+  test.each(['ab', 'aa', 'abc', 'aba'])('keeps its key when the earlier calls fail, at the members %s', async (members) => {
+    const calls = [];
+    for (const member of members) calls.push(await call(member));
+    const last = calls.pop();
+    for (const earlier of calls) await earlier.cancel();
+    await release();
+    expect(last?.code).toBe(0);
+    expect(await keys()).toEqual(['n/2']);
+  });
+
+  test('leaves the queue when the retry fails too', async () => {
+    for (const one of [await call('a', 'old'), await call('b', 'new')]) await one.cancel();
+    expect(await keys()).toEqual(['n/1']);
+  });
+
+  test('fails if a later call has taken the key out of the queue', async () => {
+    const earlier = await call('a');
+    await (await call('b')).cancel();
+    await release();
+    expect(earlier.code).toBe(2);
+  });
 });
