@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { parseDuration } from '../duration.ts';
+import { urlsOf } from '../member/server-options.ts';
 import { type Command, parseConfig, usage } from './config.ts';
 import { UsageError } from './flag.ts';
 
@@ -310,4 +311,15 @@ test.each<[string, object, string[]]>([
 
 test('does not show a stray argument that looks like a key', () => {
   expect(refusal(['-----BEGIN PRIVATE KEY-----\nabc'])).toEqual([1, 'an argument that looks like a key is not a valid flag']);
+});
+
+test('ignores spaces before a URL of the initial cluster, as etcd does', () => {
+  const { initialCluster } = optionsOf(['--initial-cluster', 'a= http://a:2380, b=http://b:2380']);
+  expect(initialCluster).toEqual({ a: ['http://a:2380'], b: ['http://b:2380'] });
+});
+
+test('listens once at a URL that is given twice, and twice at any port', () => {
+  const { listenPeers } = optionsOf(['--listen-peer-urls', 'http://127.0.0.1:2380,http://127.0.0.1:2380']);
+  expect(urlsOf(listenPeers)).toEqual(['http://127.0.0.1:2380']);
+  expect(urlsOf(['127.0.0.1:2379', 'http://127.0.0.1:2379', 'localhost:0', 'localhost:0'])).toHaveLength(3);
 });

@@ -263,7 +263,7 @@ export function parseCluster(text: string): InitialCluster {
   // As in etcd, a comma too many is ignored. A loop in a template often leaves one.
   for (const entry of listOf(text).filter((one) => one !== '')) {
     const equals = entry.indexOf('=');
-    const [member, url] = equals < 0 ? [entry, ''] : [entry.slice(0, equals), entry.slice(equals + 1)];
+    const [member, url] = equals < 0 ? [entry, ''] : [entry.slice(0, equals), entry.slice(equals + 1).trim()];
     urlsByName.set(member, [...(urlsByName.get(member) ?? []), url]);
   }
   return Object.fromEntries(urlsByName);

@@ -128,7 +128,7 @@ export function firstStartOf(options: ServerOptions): FirstStart {
   return { name, peerUrls, clusterToken, initialClusterState, initialCluster: options.initialCluster ?? { [name]: peerUrls } };
 }
 
-/** Completes addresses to URLs: `127.0.0.1:2379` to `http://127.0.0.1:2379`. */
+/** Completes addresses to URLs: `127.0.0.1:2379` to `http://127.0.0.1:2379`. Drops a repeated one, unless it asks for any port. */
 export function urlsOf(addresses: ServerOptions['listen']): readonly string[] {
   if (addresses === undefined) return [];
   const list = typeof addresses === 'string' ? [addresses] : addresses;
@@ -136,5 +136,6 @@ export function urlsOf(addresses: ServerOptions['listen']): readonly string[] {
     const given: unknown = Array.isArray(list) ? list.find((address) => typeof address !== 'string') : list;
     throw new TypeError(`an address to listen at must be a string such as '127.0.0.1:2379', not ${kindOf(given)}`);
   }
-  return list.map((address) => (/^([a-z]+:\/\/|unixs?:)/.test(address) ? address : `http://${address}`));
+  const urls = list.map((address) => (/^([a-z]+:\/\/|unixs?:)/.test(address) ? address : `http://${address}`));
+  return urls.filter((url, at) => url.endsWith(':0') || urls.indexOf(url) === at);
 }
