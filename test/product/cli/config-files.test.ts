@@ -79,3 +79,12 @@ test('an undo after a pipeline says that it reverts only the prune, and names th
   await run(`${/changes undo \d+/.exec(stdout)?.[0]} --yes`);
   expect((await run('config export cart')).stdout).toBe('a: 1\nb: 1\n');
 });
+
+test('reports drift, and does not prune, while an imported setting that looks secret is missing from the file', async () => {
+  await run('config import cart - --yes', 'a: 1\nauthorization: {admins: [eve]}');
+  const drift = () => run('config import cart - --prune --dry-run --exit-code', 'a: 1');
+  expect(await drift()).toMatchObject({ code: 13, stderr: expect.stringMatching(/config unset.*config set --secret/s) });
+  expect(await run('config import cart - --prune --yes', 'a: 1')).toMatchObject(failed(6, 'nothing was written'));
+  await run('config set --secret cart authorization.admins ["eve"]');
+  expect(await drift()).toMatchObject({ code: 0 });
+});

@@ -59,11 +59,20 @@ export async function importSettings(
   // The warnings quote no value, and one about the path `password` would be masked as a whole.
   const preview = { ...planned, settings: await cli.forPeople(planned.settings) };
   for (const warning of preview.warnings) cli.terminal.warn(warning);
+  const undecided = preview.undecidedSecrets ?? [];
   for (const path of preview.keptSecrets ?? []) {
-    const command = cli.withConnection(`conclave config unset ${shellWord(subject)} ${shellWord(path)}`);
+    const command = (verb: string): string => cli.withConnection(`conclave config ${verb} ${shellWord(subject)} ${shellWord(path)}`);
     cli.terminal.say(
-      `${path} is not in the file, and is kept because it is or looks secret. If no service needs it, remove it with: ${command}`,
+      undecided.includes(path)
+        ? `${path} was imported and is no longer in the file, but looks secret.\n  To remove it: ${command('unset')}\n  To keep it, give its value to: ${command('set --secret')}`
+        : `${path} is not in the file, and is kept because it is or looks secret. If no service needs it, remove it with: ${command('unset')}`,
     );
+  }
+  const undecidedCause = `pruning can neither delete nor keep ${count(undecided.length, 'setting')}`;
+  if (undecided.length > 0) {
+    if (cli.options.dryRun !== true)
+      throw new Failure('conflict', `nothing was written, because ${undecidedCause}: decide with "config unset" or "config set --secret"`);
+    if (input.exitCode === true) cli.exitCode = exitCodes.differs.code;
   }
   // A process that starts after the preview must not cause deletions that nobody has seen.
   const options = { prune: prune && preview.progress?.total !== 0, allowNew, wait, force, overwrite, ifRevision: preview.revision };
@@ -84,7 +93,8 @@ export async function importSettings(
   const imported = `Imported ${file.name} into ${subject}`;
   const unchanged = `${subject} has the settings of ${file.name} already`;
   if (preview.settings.length === 0) {
-    if (cli.isDryRun(`${unchanged}.`, { ...preview, subject })) return;
+    if (cli.isDryRun(undecided.length > 0 ? `The import would fail, because ${undecidedCause}.` : `${unchanged}.`, { ...preview, subject }))
+      return;
     if (wait !== true) await adoptEqualValues(apply(), cli);
     const result = { ...preview, revision: '0', ...(wait === true && (await apply())), subject };
     return cli.show(result, outcome(result, imported, unchanged));
@@ -93,7 +103,7 @@ export async function importSettings(
   const lines = importLines(subject, preview);
   if (input.exitCode === true) cli.exitCode = exitCodes.differs.code;
   if (overwrite !== true) guardManualChanges(subject, preview, cli);
-  if (stages !== undefined) {
+  if (stages !== undefined && undecided.length === 0) {
     const { service = '', environment = '' } = config.namesOf(target);
     const all = { ...options, ...stages.options({ CONCLAVE_SERVICE: service, CONCLAVE_ENVIRONMENT: environment }) };
     // A dry run shows the stages also if the import would need --overwrite.

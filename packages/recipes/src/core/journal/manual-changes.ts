@@ -19,7 +19,7 @@ interface ImportedKeys {
 }
 
 /** Edit or adoption of one key. */
-type KeyEvent = { readonly revision: bigint; readonly entry: Omit<JournalEntry, 'edits' | 'adopted'> } & (
+type KeyEvent = { readonly revision: bigint; readonly entry: Omit<JournalEntry, 'adopted'> } & (
   | { readonly edit: Edit; readonly adoptedRevision?: undefined }
   | { readonly edit?: undefined; readonly adoptedRevision: string }
 );
@@ -36,28 +36,13 @@ const adoptedMax = 1_000;
  */
 export async function manualChanges(
   client: Namespace,
-  { scope, now, includes }: ImportedKeys,
-  { deadlineMs, signal }: RequestOptions,
+  keys: ImportedKeys,
+  options: RequestOptions,
 ): Promise<ReadonlyMap<string, ManualChange>> {
-  const eventsByKey = new Map<string, KeyEvent[]>([...now.keys.keys()].filter(includes).map((key) => [key, []]));
-  const add = (key: string, event: KeyEvent): void => {
-    if (includes(key) && eventsByKey.get(key)?.push(event) === undefined) eventsByKey.set(key, [event]);
-  };
-  let oldestRevision = now.revision;
-  let hasImport = false;
-  for await (const kv of client.scan(prefix(`${journalRoot}${scope}/`), { revision: now.revision, deadlineMs, signal })) {
-    const stored = readEntry(kv, []);
-    if (stored === undefined) continue;
-    const { edits, adopted = {}, ...entry } = stored;
-    const revision = kv.createRevision;
-    if (revision < oldestRevision) oldestRevision = revision;
-    hasImport ||= entry.action === 'import';
-    for (const edit of edits) add(edit.key, { revision, entry, edit });
-    for (const [key, adoptedRevision] of Object.entries(adopted)) add(key, { revision, entry, adoptedRevision });
-  }
+  const { now } = keys;
+  const { eventsByKey, oldestRevision, hasImport } = await readEvents(client, keys, options);
   const changes = new Map<string, ManualChange>();
   for (const [key, all] of eventsByKey) {
-    all.sort((one, other) => Number(other.revision - one.revision));
     const { modRevision, value = null } = now.keys.get(key) ?? {};
     const { events, written } = withoutTakenBack(all, modRevision, value);
     if (isImported(events, written, value) || (events.length === 0 && written === undefined)) continue;
@@ -68,6 +53,47 @@ export async function manualChanges(
     } else if (written === undefined || !(hasImport && written < oldestRevision)) changes.set(key, unrecorded);
   }
   return changes;
+}
+
+/**
+ * Returns the keys whose current value is from a file, as far as the journal shows: an import has written or adopted it.
+ *
+ * @throws ConclaveError as {@link manualChanges}
+ */
+export async function keysFromFiles(client: Namespace, keys: ImportedKeys, options: RequestOptions): Promise<ReadonlySet<string>> {
+  const { eventsByKey } = await readEvents(client, keys, options);
+  const found = [...eventsByKey].filter(([key, all]) => {
+    const { modRevision, value = null } = keys.now.keys.get(key) ?? {};
+    const { events, written } = withoutTakenBack(all, modRevision, value);
+    const [last] = events;
+    if (last?.edit === undefined) return last?.adoptedRevision === `${written}`;
+    // An import that splits an object into keys also writes the parts that its file lacks.
+    const isSplit = last.entry.edits.some((edit) => key.startsWith(`${edit.key}.`));
+    return last.entry.action === 'import' && last.revision === written && !isSplit;
+  });
+  return new Set(found.map(([key]) => key));
+}
+
+/** Reads the events of each key, newest first. */
+async function readEvents(client: Namespace, { scope, now, includes }: ImportedKeys, { deadlineMs, signal }: RequestOptions) {
+  const eventsByKey = new Map<string, KeyEvent[]>([...now.keys.keys()].filter(includes).map((key) => [key, []]));
+  const add = (key: string, event: KeyEvent): void => {
+    if (includes(key) && eventsByKey.get(key)?.push(event) === undefined) eventsByKey.set(key, [event]);
+  };
+  let oldestRevision = now.revision;
+  let hasImport = false;
+  for await (const kv of client.scan(prefix(`${journalRoot}${scope}/`), { revision: now.revision, deadlineMs, signal })) {
+    const stored = readEntry(kv, []);
+    if (stored === undefined) continue;
+    const { adopted = {}, ...entry } = stored;
+    const revision = kv.createRevision;
+    if (revision < oldestRevision) oldestRevision = revision;
+    hasImport ||= entry.action === 'import';
+    for (const edit of entry.edits) add(edit.key, { revision, entry, edit });
+    for (const [key, adoptedRevision] of Object.entries(adopted)) add(key, { revision, entry, adoptedRevision });
+  }
+  for (const all of eventsByKey.values()) all.sort((one, other) => Number(other.revision - one.revision));
+  return { eventsByKey, oldestRevision, hasImport };
 }
 
 /** Returns the events and the revision of a key as if the imports that took themselves back had never run. @param all - newest first */

@@ -16,7 +16,7 @@ import { areRelated, merged, valueAt } from '../../config/values/setting.ts';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import { type Authorship, editBytesMax } from '../../core/journal/journal.ts';
-import { adopt, type ManualChange, manualChanges } from '../../core/journal/manual-changes.ts';
+import { adopt, keysFromFiles, type ManualChange, manualChanges } from '../../core/journal/manual-changes.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import type { Problem } from '../../core/listings/listing.ts';
 import { aBoolean, aRevision, type Rules } from '../../core/options.ts';
@@ -32,7 +32,10 @@ import { trialRuns } from './trial-plan.ts';
 
 /** Options of an import, with or without stages. */
 export interface SettingsFileOptions {
-  /** Deletes the settings of the layer that the file lacks, apart from secrets. Default: false. */
+  /**
+   * Deletes the settings of the layer that the file lacks, apart from secrets. Rejects with `conflict` if one of them only looks
+   * secret, and an import has written it. Default: false.
+   */
   readonly prune?: boolean | undefined;
   /** Replaces or deletes values whose last change was no import. Default: false, so the import rejects with `conflict`. */
   readonly overwrite?: boolean | undefined;
@@ -73,6 +76,8 @@ export interface SettingsImport {
   readonly settings: readonly ImportedSetting[];
   /** Paths that the file lacks and `prune` keeps, because they are or look secret. `unset` removes one. Missing if there are none. */
   readonly keptSecrets?: readonly string[];
+  /** In a preview, the paths among `keptSecrets` that only look secret and that an import has written. They stop the prune. */
+  readonly undecidedSecrets?: readonly string[];
   /** With `wait`: the answers of the processes. For a preview, those to the current settings. */
   readonly progress?: SettingsProgress;
   /** Sentences to show to the person who imports, for example that no schema has checked the values. */
@@ -179,6 +184,11 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
   const checked = isReview ? writesOf(differencesOf(before, next), { start, settings, after: next }) : edits;
   const isWhole = wait && !isUnattended;
   const check = await checkImport(client, layer, { file, wanted, writes: checked, keptSecrets, isWhole, force, allowNew });
+  const undecided = await undecidedAmong(client, layer, keptSecrets, options);
+  if (undecided.length > 0 && options.preview !== true)
+    throw conflict(
+      `nothing was written, because an import has written ${listed(undecided)}, which ${file.name} lacks and which looks secret: remove it with unset, or keep it with set --secret (the option secret)`,
+    );
   // The next release's schema could read a null as the text "null", and it is deployed before any check against it.
   const newNulls = written.filter(({ path, value }) => !force && check.newPaths.has(textOf(path)) && storedText(value) === 'null');
   await refuseAny(file, newNulls, 'is new and has no value: give it one, or remove the line and make null its default in the code');
@@ -211,6 +221,7 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
       revision: `${layer.revision}`,
       settings: changes,
       ...(keptSecrets.length > 0 && { keptSecrets: keptSecrets.map(({ path }) => textOf(path)) }),
+      ...(undecided.length > 0 && { undecidedSecrets: undecided }),
       ...(progress && { progress }),
       warnings,
       problems,
@@ -239,6 +250,20 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
       );
     },
   };
+}
+
+/** Returns the paths that a file has once set, and that are not declared secret. Each could be a password, or a list of administrators. */
+async function undecidedAmong(
+  client: Namespace,
+  layer: LayerContent,
+  kept: readonly Leaf[],
+  options: RequestOptions,
+): Promise<readonly string[]> {
+  const start = prefixBelow(layer.place.layer, layer.place.names);
+  const keys = new Set(kept.filter((leaf) => !layer.isDeclaredSecret(leaf)).map(({ path }) => start + textOf(path)));
+  if (keys.size === 0) return [];
+  const imported = await keysFromFiles(client, { ...journalOf(layer), includes: (key) => keys.has(key) }, options);
+  return [...imported].map((key) => key.slice(start.length)).sort();
 }
 
 function isNarrowed({ value }: Leaf): boolean {

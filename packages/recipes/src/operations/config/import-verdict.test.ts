@@ -250,3 +250,27 @@ test('an import names the environments of the processes if none has its own', as
   await start(price.partial(), { environment: 'production' });
   expect((await load(corrected)).warnings).toContainEqual(expect.stringContaining('have the environment production'));
 });
+
+test.for(['unset', 'set --secret'])('a prune fails at an imported setting that looks secret, until %s', async (cure) => {
+  const { c, ops, load, stored } = await setUp('limit: 1\nauthorization: {admins: [eve]}');
+  const options = { prune: true, wait: false };
+  const path = 'authorization.admins';
+  expect((await load('limit: 1', { ...options, preview: true })).undecidedSecrets).toEqual([path]);
+  await expect(load('limit: 2', { ...options, force: true, overwrite: true })).rejects.toMatchObject(
+    failure(/authorization.admins.*unset.*set --secret/, 'conflict'),
+  );
+  expect(await stored()).toBe('limit: 1');
+  await c.run(cure === 'unset' ? ops.config.unset('cart', path) : ops.config.set('cart', path, ['eve'], { secret: true }));
+  expect((await load('limit: 2', options)).keptSecrets).toEqual(cure === 'unset' ? undefined : [path]);
+});
+
+test('a prune keeps the passwords that a person has set, also after it has split their object', async () => {
+  const { c, ops, load } = await setUp('password: imported');
+  await c.run(ops.config.set('cart', 'password', 'rotated'));
+  await c.run(ops.config.set('cart', 'db', { host: 'a', password: 'b' }));
+  for (const _ of [1, 2])
+    expect((await load('limit: 1', { prune: true, wait: false, overwrite: true })).keptSecrets?.toSorted()).toEqual([
+      'db.password',
+      'password',
+    ]);
+});

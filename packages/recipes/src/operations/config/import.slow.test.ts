@@ -179,7 +179,7 @@ onEveryTarget('the export and import of settings', (target) => {
     for (const text of ['db:', 'db:\n  tokenUrl:'])
       await expect(load(text, { overwrite: true })).rejects.toMatchObject(refusal('invalid-argument', /line \d: .*delete db.tokenUrl/));
     expect(await load('log:')).not.toHaveProperty('keptSecrets');
-    expect((await load('db: {}', { prune: true })).keptSecrets).toEqual(['db.tokenUrl']);
+    expect((await load('db: {}', { prune: true, preview: true })).keptSecrets).toEqual(['db.tokenUrl']);
   });
 
   test('accepts new names with allowNew, and checks everything else', async () => {
