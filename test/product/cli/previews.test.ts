@@ -25,16 +25,18 @@ const flag = 'flags create shop dark --when country=at';
 
 test.each<[string, readonly string[], RegExp]>([
   [
-    'config set cart db {"pool":2} --dry-run',
+    'config set cart db {"pool":2} --dry-run --force',
     db,
     /db.host: main → \(none\).*db.password: \(secret\) → \(none\).*"pool":2.*deletes db.host, db.password/s,
   ],
-  ['config set cart db {"pool":2}', db, /deleted db.host, db.password/],
+  ['config set cart db {"pool":2}', db, /nothing was written: db.password.*--force/],
+  ['config set cart db {"pool":2} --dry-run', db, /would be refused: db.password/],
+  ['config set cart db {"pool":2} --force', db, /deleted db.host, db.password/],
   ['config set cart db.host spare --dry-run', db, /cart.\n {2}db.host: main → spare\nIt cannot/],
   ['config unset cart db --dry-run --json', db, /"old": ?"main"/],
   ['config set cart login hunter2 --secret --dry-run', [], /login: \(none\) → \(secret\)/],
   ['config set cart db {"password":"hunter2"} --dry-run', ['config set cart db {"host":"a","password":"hunter2"}'], /deletes db.host\./],
-  ['config history cart', [...db, 'config set cart db {"pool":2}'], /db.host: main → \(none\).*"pool":2/],
+  ['config history cart', [...db, 'config set cart db {"pool":2} --force'], /db.host: main → \(none\).*"pool":2/],
   ['config history cart', [...db, 'config unset cart db.password'], /db.password: \(secret\) → \(none\)/],
   ['config history cart', [`config set cart a ${long}1`, `config set cart a ${long}2`], /x1 → …x+2/],
   ['config undo cart', [`config set cart a {"b":"${long}","c":1}`, `config set cart a {"b":"${long}"}`], /c \(none\) → 1/],

@@ -121,6 +121,7 @@ const set: Command<Edit & { value?: string; file?: string }> = {
   summary: 'Change a setting, after checking it against the schema of the service',
   details: [
     'The schema decides whether 500 is a number or a text. Lists and objects are JSON. A service reports its schema with the option report; without one, the change is written with a warning.',
+    'A value replaces everything below its path, but deletes a secret there only with --force.',
     'Without a value, it is read from the standard input, or from a hidden prompt.',
     ...trialDetails,
   ],

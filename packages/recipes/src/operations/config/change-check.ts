@@ -22,7 +22,7 @@ export interface CheckedService {
 
 /** Result of checking a change against the JSON Schemas that the services have reported. */
 export interface SettingsCheck extends Listing {
-  /** False if a schema refuses the change, or if its path looks misspelt. */
+  /** False if a schema refuses the change, if its path looks misspelt, or if its value would delete a secret below that path. */
   readonly isValid: boolean;
   /** True if the change was checked against every known service that it affects, and a schema has its path. */
   readonly isChecked: boolean;

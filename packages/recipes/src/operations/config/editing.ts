@@ -26,6 +26,7 @@ import type { Authorship } from '../../core/journal/journal.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import { readableParts, readListing } from '../../core/listings/listing.ts';
 import { type CheckResult, checkChange } from './change-check.ts';
+import { checkKeepingSecrets } from './lost-secrets.ts';
 import { StoredLayers } from './stored-layers.ts';
 import { toPlace } from './target.ts';
 
@@ -129,7 +130,10 @@ export async function writeChecked(
     const writes = edit.plan(now, reports.kvs);
     if (writes.size === 0) return writes;
     const proposal = { runtime, place, stored: now.stored, writes, reports: reports.kvs, isExact, allowsNew };
-    const check = await checkChange(proposal, [...reports.problems, ...layers.problems]);
+    const problems = [...reports.problems, ...layers.problems];
+    const check = await (edit.action === 'set'
+      ? checkKeepingSecrets(client, proposal, { problems, options })
+      : checkChange(proposal, problems));
     if (!check.isValid && force !== true) throw refusalOf(check, [...writes.keys()].at(-1) ?? '');
     whyUnchecked = check.isValid ? check.whyUnchecked : 'the check has failed, and the option force has overridden it';
     return writes;

@@ -278,7 +278,7 @@ async function assertStorable(file: SettingsFile, leaves: readonly Leaf[]): Prom
   await refuseAny(file, foreign, 'has a value that JSON cannot hold, such as .inf or one with a tag: write it as a text in quotes');
 }
 
-/** Refuses a null in the place of a secret or above one. YAML reads a heading without entries as null. */
+/** Refuses a value above a secret, and a null in its place. YAML reads a heading without entries as null. */
 async function assertKeepsSecrets(
   file: SettingsFile,
   layer: LayerContent,
@@ -286,13 +286,18 @@ async function assertKeepsSecrets(
 ): Promise<void> {
   const secrets = differences.flatMap(({ old }) => (old !== undefined && layer.isSecret(old) ? [old] : []));
   for (const { path, now } of differences) {
-    if (!(now?.value instanceof Scalar) || now.value.json !== 'null') continue;
-    const lost = secrets.filter((one) => areRelated(one.path, path));
+    if (now === undefined) continue;
+    const isNull = now.value instanceof Scalar && now.value.json === 'null';
+    const lost = secrets.filter((one) => areRelated(one.path, path) && (isNull || one.path.length > path.length));
     if (lost.length === 0) continue;
-    const canForce = !lost.some((one) => layer.isDeclaredSecret(one)) && (await isExplicit(file, path));
+    const canForce = !lost.some((one) => layer.isDeclaredSecret(one)) && (!isNull || (await isExplicit(file, path)));
     if (canForce && force) continue;
     const cure = `remove the line, or first unset the secret${canForce ? '. If it only looks secret, pass the option force' : ''}`;
-    await refuseAny(file, [now], `has no value, which would delete ${listed(lost.map((one) => textOf(one.path)))} (secret): ${cure}`);
+    await refuseAny(
+      file,
+      [now],
+      `has ${isNull ? 'no value' : 'a value that is no object'}, which would delete ${listed(lost.map((one) => textOf(one.path)))} (secret): ${cure}`,
+    );
   }
 }
 

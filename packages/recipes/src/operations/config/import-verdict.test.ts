@@ -274,3 +274,28 @@ test('a prune keeps the passwords that a person has set, also after it has split
       'password',
     ]);
 });
+
+test.for([
+  ['db.login', 'x', { secret: true }, 'db.login'],
+  ['db.password', 'x', {}, 'db.password'],
+  ['db', { host: 'a', auth: { password: 'x' } }, {}, 'db.auth.password'],
+] as const)('a value above the secret in %s is refused unless it is forced', async ([path, secret, options, name]) => {
+  const { c, ops, load } = await setUp();
+  await c.run(ops.config.set('cart', path, secret, options));
+  const refusal = failure(new RegExp(`${name}: the change would delete.*force`), 'invalid-value');
+  for (const value of [{ host: 'b' }, {}, null, 'text', []])
+    await expect(c.run(ops.config.set('cart', 'db', value))).rejects.toMatchObject(refusal);
+  await expect(c.run(ops.trials.plan('cart', { db: { host: 'b' } }, { stages: [1] }))).rejects.toMatchObject(refusal);
+  await expect(load('db: text', { wait: false, overwrite: true })).rejects.toThrow(`would delete ${name}`);
+  expect(await c.run(ops.config.check('cart', 'db', '{"host":"b"}', { isText: true }))).toMatchObject({ isValid: false });
+  await c.run(ops.config.set('cart', 'db', { host: 'b' }, { force: true }));
+  expect((await c.run(ops.config.export('cart'))).secrets).toEqual([]);
+});
+
+test('an object may replace a secret and drop ordinary values, and unset removes everything', async () => {
+  const { c, ops } = await setUp();
+  await c.run(ops.config.set('cart', 'db', { host: 'a', password: 'x' }));
+  await c.run(ops.config.set('cart', 'db', { password: 'y' }));
+  await c.run(ops.config.unset('cart', 'db'));
+  expect((await c.run(ops.config.export('cart'))).secrets).toEqual([]);
+});

@@ -20,7 +20,7 @@ import { type Listing, type ListQuery, type Problem, readListing, watchListing }
 import { NamedList, type NameFilter } from '../../core/listings/name-filter.ts';
 import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../../core/operator.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule, shared } from '../../core/options.ts';
-import { checkChange, type SettingsCheck } from './change-check.ts';
+import type { SettingsCheck } from './change-check.ts';
 import { previewChange } from './change-preview.ts';
 import { planOf, settingChanges, writeChecked } from './editing.ts';
 import { fileRules, planImport, type SettingsFileOptions, type SettingsImport } from './import-plan.ts';
@@ -28,6 +28,7 @@ import { lostProcesses } from './import-reach.ts';
 import { awaitVerdict } from './import-verdict.ts';
 import type { SettingsFile } from './imported-file.ts';
 import { type ExportedSettings, LayerContent } from './layer-content.ts';
+import { checkKeepingSecrets } from './lost-secrets.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
 import { assertAffected, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
 import {
@@ -235,13 +236,15 @@ export class ConfigOperations {
       const stored = byKey(kvs.filter(({ key }) => locate(key) !== undefined));
       const writes = plan({ revision: 0n, stored }, kvs);
       const proposal = { runtime: client.runtime, place, stored, writes, reports: kvs, isExact: !isText, allowsNew: false };
-      return { ...(await checkChange(proposal, problems)), ...(await previewChange(client, proposal, checked)) };
+      const check = await checkKeepingSecrets(client, proposal, { problems, options: checked });
+      return { ...check, ...(await previewChange(client, proposal, checked)) };
     };
     return await readListing(client, this.#query(target, checked, [...prefixesAround(place), ...reportPrefixes(place)], build), checked);
   }
 
   /**
-   * Writes a setting to a layer, unless `check` finds it invalid. Removes the settings within it from that layer.
+   * Writes a setting to a layer, unless `check` finds it invalid. Removes the settings within it from that layer, but a
+   * secret only with `force`.
    *
    * @throws ConclaveError `invalid-value`, `conflict`, `invalid-argument`, `permission-denied`, …
    */

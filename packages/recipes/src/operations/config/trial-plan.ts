@@ -24,6 +24,7 @@ import { type Listing, readListing } from '../../core/listings/listing.ts';
 import { defaultSoakMs, type Stage, type StageOptions, toStages } from '../core/stages.ts';
 import { checkChange } from './change-check.ts';
 import { planOf, refusalOf } from './editing.ts';
+import { checkKeepingSecrets } from './lost-secrets.ts';
 import { layersIn, TrialFleet, type TrialProcess } from './trial-info.ts';
 
 export interface TrialOptions extends StageOptions {
@@ -103,7 +104,8 @@ export async function prepareTrial(
     };
   });
   const writes = new Map(plans.flatMap((plan) => [...plan({ revision: 0n, stored }, kvs)]));
-  const check = await checkChange({ runtime, place, stored, writes, reports: kvs, isExact: !isText, allowsNew: isImport }, problems);
+  const proposal = { runtime, place, stored, writes, reports: kvs, isExact: !isText, allowsNew: isImport };
+  const check = await (isImport ? checkChange(proposal, problems) : checkKeepingSecrets(client, proposal, { problems, options }));
   if (!check.isValid && !force) throw refusalOf(check, [...writes.keys()].at(-1) ?? '');
   const fleet = new TrialFleet(names, edits, kvs);
   const processes = fleet.processes();
