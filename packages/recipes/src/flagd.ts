@@ -24,7 +24,8 @@ import type { Flags } from './flags/flags.ts';
  * two projects have a flag with the same name, the later project takes precedence. Closing the flags ends the streams, so close
  * them before the server.
  *
- * Killed flags are sent as `DISABLED`, and invalid flags are omitted. All flags travel in one message, and most clients refuse messages
+ * A killed boolean is sent as an enabled flag that is always `false`, because providers take no value from a disabled one. Other killed
+ * flags are sent as `DISABLED`, and invalid flags are omitted. All flags travel in one message, and most clients refuse messages
  * above 4 MB. For `flagd start`, pass `--sources '[{"uri": "10.0.0.7:8015", "provider": "grpc", "selector": "flagSetId=shop"}]'`.
  *
  * @throws ConclaveError `invalid-argument` when no flags are given

@@ -178,6 +178,8 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
 
 /** A result without a value makes the provider use the default value of its caller. Messages of errors may quote the rule. */
 function toResult(key: string, { value, reason, variant, errorCode, flagMetadata: metadata }: FlagDetails<unknown>): object {
+  // A provider may ignore the value of a disabled flag, and a killed boolean must be false.
+  if (reason === 'DISABLED' && value === false) return { key, value, reason: 'STATIC', variant, metadata };
   if (errorCode === undefined) return { key, value, reason, variant, metadata };
   return { key, errorCode: errorCode === 'PARSE_ERROR' ? errorCode : 'GENERAL', errorDetails: 'the flag cannot be evaluated' };
 }

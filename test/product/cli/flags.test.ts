@@ -206,17 +206,17 @@ async function declare(reports: Readonly<Record<string, object>>): Promise<void>
 
 test('a kill takes the report of an older release as unknown, and keeps its JSON', async () => {
   await declare({ old: {}, odd: { defaults: { pay: 'true' } }, web: { defaults: { pay: false } } });
-  expect((await run('flags kill shop pay --dry-run')).stdout).toContain('web declares false, the default of odd and old is unknown.');
+  expect((await run('flags kill shop pay --dry-run')).stdout).toContain('it is off for everyone');
   const { stdout, stderr, code } = await run('flags kill shop pay --json');
   expect(stderr).toBe('');
   expect(JSON.parse(stdout)).toEqual({ revision: expect.stringMatching(/^[1-9]/) });
   expect(code).toBe(0);
 });
 
-test('an import says that a killed flag keeps the default', async () => {
+test('an import says that a killed flag stays off', async () => {
   await declare({ cart: { defaults: { pay: true } } });
-  await run('flags kill shop pay');
-  const warning = 'pay is killed, and stays so until you revive it: callers get the default in their code (cart declares true)';
+  expect((await run('flags kill shop pay')).stderr).toContain('cart declares true: processes of 0.8.0 or older keep that default');
+  const warning = 'pay is killed, and stays so until you revive it: it is off for everyone';
   expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toContain(warning);
   expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toBe('');
 });
@@ -231,18 +231,25 @@ test('an import that disables a flag warns only if its default is true', async (
   );
 });
 
-test('no preview or history says that a killed or disabled flag is off for everyone', async () => {
+test('a preview says that a killed flag is off, and the history that a disabled one gives the default', async () => {
   await run(
     'flags import shop -',
     'flags: { pay: true, old: { state: DISABLED, variants: { on: true, off: false }, defaultVariant: "off" } }',
   );
   await run('flags kill shop pay');
-  for (const line of ['flags set shop pay false --dry-run', 'flags history shop']) {
-    const { stdout } = await run(line);
-    expect(stdout).toContain('Everyone gets the default');
-    expect(stdout).not.toContain('Off for everyone');
-  }
+  expect((await run('flags set shop pay false --dry-run')).stdout).toContain('Off for everyone while the flag is killed');
+  expect((await run('flags history shop')).stdout).toContain('Everyone gets the default');
 });
+
+test.for(['create shop pay --percent 5', 'set shop pay --percent 5 --yes', 'set shop pay true', 'revive shop pay'])(
+  'the kill of a removed flag is listed, and "flags %s" works',
+  async (line) => {
+    for (const step of ['set shop pay true', 'kill shop pay', 'remove shop pay --yes']) await run(`flags ${step}`);
+    expect((await run('flags')).stdout).toMatch(/pay +killed.* off for everyone; the flag is removed/);
+    expect((await run('flags eval shop pay')).stdout).toMatch(/pay +false/);
+    expect((await run(`flags ${line}`)).code).toBe(0);
+  },
+);
 
 test('a kill reads no report before its write, and ends although the store then hangs', async () => {
   await declare({ cart: { defaults: { pay: true } } });
@@ -267,8 +274,8 @@ test('a kill reads no report before its write, and ends although the store then 
   });
   const through = url().replace(server.address, `127.0.0.1:${(proxy.address() as AddressInfo).port}`);
   const { stdout, stderr, code } = await inProcess(['flags', 'kill', 'shop', 'pay'], { url: through }).ended;
-  expect(stdout).toMatch(/^Killed pay in shop.*\nCallers get the default in their code/);
-  expect(stderr).toBe('The defaults are unknown, because the reports of applications could not be read within a second.\n');
+  expect(stdout).toMatch(/^Killed pay in shop.*\nUntil it is revived, it is off for everyone/);
+  expect(stderr).toBe('');
   expect(code).toBe(0);
   expect((await run('flags list shop')).stdout).toContain('killed by');
 });
@@ -287,7 +294,7 @@ test('a user who may not read the reports can kill a flag', async () => {
   await client.auth.enable();
   const { stdout, stderr, code } = await inProcess(['flags', 'kill', 'shop', 'pay'], { url: `etcd://oncall:secret@${own.address}` }).ended;
   expect(stdout).toContain('Killed pay in shop');
-  expect(stderr).toBe('The defaults are unknown, because the user may not read the reports of applications.\n');
+  expect(stderr).toBe('');
   expect(code).toBe(0);
 });
 
@@ -298,7 +305,7 @@ test.runIf(hasTerminal)('a kill during the question stops the write of a value',
   await run('flags kill shop dark');
   asking.type('y\r');
   expect((await asking.ended).stdout).toContain('nothing was written');
-  expect((await run('flags list shop')).stdout).toContain('callers get the default in their code; 10% once revived');
+  expect((await run('flags list shop')).stdout).toContain('off for everyone; 10% once revived');
 });
 
 test('lists show a plain value as text', async () => {

@@ -229,17 +229,16 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   await shell.run(ofFlags);
   await hasFlag('banner', true);
 
-  // An incident. A kill gives each caller its own default, so only a `false` turns the feature off.
+  // An incident. A kill turns the feature off, whatever its default.
   const worker = await connect(`${shell.env['CART']}`, { deadlineMs: 60_000, identity: { application: 'worker' } });
   const work = await flags(worker, 'shop', { defaults: { refunds: false }, report: true });
   defaults = { ...defaults, payments: true, coupons: false, refunds: true };
   edit(flagsFile, 'flags:', 'undeclared: [chat]\nflags:\n  payments: true\n  coupons: true\n  refunds: true\n  chat: true');
   await shell.run(ofFlags);
   const gets = (name: string, value: boolean) => eventually(`cart gets ${value} for ${name}`, () => cart?.shop.value(name) === value);
-  const advice = /flags set shop \w+ false\n.*flags revive shop \w+\n.*in git.*without --wait/;
   const declarations = {
     payments: 'cart declares true',
-    coupons: 'cart declares false',
+    coupons: undefined,
     refunds: 'cart declares true, worker declares false',
   };
   for (const [name, declared] of [...Object.entries(declarations), ['chat', undefined]]) {
@@ -253,18 +252,14 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
     ];
     for (const line of lines) {
       const output = await shell.run(`conclave flags ${line.replace('NAME', `${name}`)}`);
-      expect(output).toMatch(/gets? the default in the(ir)? code/);
-      expect(output).not.toMatch(/nobody|switched off/);
-      expect(/cart declares \w+(, worker declares \w+)?/.exec(output)?.[0], output).toBe(declared);
-      if (line.startsWith('kill')) expect(advice.test(output), output).toBe(declared?.includes('true') === true);
+      if (line !== 'set shop NAME false') expect(output).toMatch(/off for everyone/i);
+      if (line.startsWith('kill')) expect(/(cart declares .*): processes of 0.8.0/.exec(output)?.[1], output).toBe(declared);
       if (line.startsWith('set')) expect(output).toContain('is killed, so the value has no effect until');
     }
   }
-  expect(await shell.run('conclave flags list shop')).toMatch(
-    /payments +killed by pipeline +callers get the default in their code \(cart declares true\)/,
-  );
-  await gets('coupons', false);
-  expect([cart?.shop.value('payments'), cart?.shop.value('refunds'), work.value('refunds')]).toEqual([true, true, false]);
+  expect(await shell.run('conclave flags list shop')).toMatch(/payments +killed by pipeline +off for everyone/);
+  for (const name of ['payments', 'coupons', 'refunds']) await gets(name, false);
+  expect(work.value('refunds')).toBe(false);
   for (const name of ['payments', 'coupons', 'refunds', 'chat']) await shell.run(`conclave flags revive shop ${name}`);
   await gets('payments', false);
   await gets('refunds', false);

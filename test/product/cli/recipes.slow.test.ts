@@ -245,7 +245,7 @@ onEveryTarget('conclave', (target) => {
       await gets('--for bob --with country=de --with user.age="7"'),
     ]).toEqual([true, false]);
     await output('flags kill shop dark');
-    expect(await output('flags')).toMatch(/killed by ada +callers get the default in their code; 100% within a rule once revived/);
+    expect(await output('flags')).toMatch(/killed by ada +off for everyone; 100% within a rule once revived/);
     expect(await output('flags eval shop dark --for ada')).toMatch(/the caller's default .* killed by ada/);
     await output('flags undo shop dark --yes');
     expect(await output('flags history shop dark')).toMatch(

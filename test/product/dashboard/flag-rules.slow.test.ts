@@ -111,6 +111,7 @@ interface Claim {
 function claimOf(sentence: string, context: FlagContext): Claim | undefined {
   const all = (word: string): Claim => ({ shares: new Map([[word, 100]]) });
   if (sentence.startsWith('Everyone gets the default in the code')) return all('the default in the code');
+  if (sentence.startsWith('Off for everyone while')) return all('off');
   const texts: string[] = [];
   const plain = sentence.replace(/"(?:[^"\\]|\\.)*"/g, (text) => `#${texts.push(text) - 1}`).replace(/^./, (first) => first.toLowerCase());
   const quoted = (word: string): string => word.replace(/#(\d+)/g, (_, at) => texts[at] as string);

@@ -126,7 +126,7 @@ test.for([
   ['false', { cart: false }, 'cart declares false'],
   ['both', { cart: true, web: false }, 'cart declares true, web declares false'],
   ['none', {}, undefined],
-] as const)('a kill says what callers get if the declared defaults are %s', async ([kind, defaults, declared]) => {
+] as const)('a kill turns a flag off if the declared defaults are %s', async ([kind, defaults, declared]) => {
   const project = `incident-${kind}`;
   await ops.flags.set(project, 'payments', true);
   const readers: Flags<{ payments: boolean }>[] = [];
@@ -138,27 +138,22 @@ test.for([
   await show(page, `flags?project=${project}&name=payments`);
   await see(page, declared === undefined ? 'On for everyone' : `Declared by ${Object.keys(defaults).join(', ')}`);
   await button('Kill payments').click();
-  await see(dialog, 'callers get the default in their code');
-  const advice = /conclave .*flags set incident-\w+ payments false, and only then revive it.*in git.*without --wait/s;
-  const staysOn = Object.values<boolean>(defaults).includes(true);
-  const text = await dialog.innerText();
-  expect(/Reports say that (.*?)(, so|\.)/.exec(text)?.[1]).toBe(declared);
-  expect(advice.test(text)).toBe(staysOn);
+  await see(dialog, 'It is off for everyone');
+  const hasTrue = Object.values<boolean>(defaults).includes(true);
+  const note = /Reports say that (.*?): processes of 0.8.0/.exec(await dialog.innerText());
+  expect(note?.[1]).toBe(hasTrue ? declared : undefined);
   expect(await violationsOf(page)).toEqual([]);
   await confirm('Kill');
   await see(page, 'Killed by ada');
-  await see(page, `Everyone gets the default in the code${declared === undefined ? '' : ` (${declared})`} while`);
-  const shown = await page.locator('body').innerText();
-  expect(shown).not.toMatch(/switched off|nobody|is off/i);
-  expect(advice.test(shown)).toBe(staysOn);
+  await see(page, 'Off for everyone while the flag is killed');
   const values = (): unknown[] => readers.map((reader) => reader.value('payments'));
-  await expect.poll(values).toEqual(Object.values(defaults));
+  await expect.poll(values).toEqual(readers.map(() => false));
 
-  await ops.flags.set(project, 'payments', false);
-  await see(page, 'after that, off for everyone');
+  await ops.flags.remove(project, 'payments');
+  await see(page, 'because the flag is removed');
   await button('Revive payments').click();
   await confirm('Revive');
-  await expect.poll(values).toEqual(readers.map(() => false));
+  await expect.poll(values).toEqual(Object.values(defaults));
 });
 
 test('gives each setting the field of its schema, and explains a value outside its range before it is sent', async () => {

@@ -219,7 +219,7 @@ test('switch this flag off, by keyboard. who gets it now?', async () => {
   await dialog.waitFor();
   await page.keyboard.type('payments fail\n');
   await see(page, 'Killed by on-call');
-  await see(trial, 'the default in the code');
+  await see(trial, 'the flag is killed');
   expect((await ops.flags.history('shop', { limit: 1 })).changes).toMatchObject([{ action: 'kill', reason: 'payments fail' }]);
 });
 

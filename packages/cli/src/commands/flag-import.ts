@@ -2,7 +2,7 @@
 import type { CheckedFlagImport, FlagImport, FlagInfo } from '@conclave/recipes/operations';
 import type { Context } from '../context.ts';
 import { exitCodes, Failure, nearest } from '../failure.ts';
-import { declaredDefault, differenceLines, hiddenDifference, manualChangeWarning, summaryLine } from '../output/flags.ts';
+import { declaredDefault, differenceLines, hiddenDifference, killEffect, manualChangeWarning, summaryLine } from '../output/flags.ts';
 import { count } from '../output/text.ts';
 import { adoptEqualValues } from './changes.ts';
 
@@ -76,8 +76,8 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
 
 /**
  * Returns warnings for a change of type that `--wait` has not checked, and for the removal of a flag that an application declares. Also
- * lists the killed flags that the import changes, and in a dry run all of them, because an import revives none. Warns of a kill
- * that leaves a feature on.
+ * lists the killed flags that the import changes, and in a dry run all of them, because an import revives none. Warns of a disabled
+ * flag that leaves a feature on.
  */
 async function warningsOf(
   { differences }: FlagImport,
@@ -99,18 +99,14 @@ async function warningsOf(
   const killed = stored.filter(
     ({ name, state }) => state === 'killed' && (changes.has(name) ? changes.get(name)?.value !== null : isDryRun),
   );
-  const stopped = new Set(
-    differences.flatMap(({ name, action, value }) => (action === 'kill' || Object(value).state === 'DISABLED' ? name : [])),
-  );
+  const stopped = new Set(differences.flatMap(({ name, value }) => (Object(value).state === 'DISABLED' ? name : [])));
   const stayOn = stored.filter(
     ({ name, state, declaredDefaults }) => state === 'enabled' && stopped.has(name) && declaredDefaults?.hasTrue,
   );
   return [
     ...ofChanges,
-    ...stayOn.map(
-      (flag) => `the import kills or disables ${flag.name}, so callers get ${declaredDefault(flag)}: to turn it off, write false`,
-    ),
-    ...killed.map((flag) => `${flag.name} is killed, and stays so until you revive it: callers get ${declaredDefault(flag)}`),
+    ...stayOn.map((flag) => `the import disables ${flag.name}, so callers get ${declaredDefault(flag)}: to turn it off, write false`),
+    ...killed.map((flag) => `${flag.name} is killed, and stays so until you revive it: ${killEffect(flag)}`),
   ];
 }
 

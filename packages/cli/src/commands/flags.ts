@@ -6,12 +6,12 @@ import { assertPermitted, Failure, failureOf, nearest, notFound } from '../failu
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import {
-  callersDefault,
-  declaredDefault,
   differenceLines,
   evaluations,
   flagDetails,
   hiddenDifference,
+  isRemoved,
+  killEffect,
   overview,
   summaryLine,
 } from '../output/flags.ts';
@@ -124,8 +124,10 @@ const create: Command<Named & Definition & { description?: string }> = {
     const definition = description ? { ...given, description } : given;
     const ops = await cli.operations();
     const { flags, revision } = await ops.flags.list({ project, ...cli.request });
-    if (flags.some(({ name }) => name === flag))
+    const listed = flags.find(({ name }) => name === flag);
+    if (listed !== undefined && !isRemoved(listed))
       throw new Failure('conflict', `${project} has the flag "${flag}" already`, '"conclave flags set" replaces it.');
+    if (listed !== undefined) warnIfKilled(listed, 'rule', cli);
     if (cli.options.dryRun === true) {
       const plan = `This creates ${flag} in ${project}: ${await definitionText(flag, definition, cli)}`;
       return void cli.isDryRun([plan, await differenceOf(input, definition, cli)], { definition });
@@ -156,7 +158,8 @@ const set: Command<Named & Definition & { value?: PlainFlag }> = {
     const { project, flag, value } = input;
     if (value !== undefined) return await setValue(input, value, cli);
     const definition = await definitionOf(input, cli);
-    const old = await readFlag(input, cli);
+    const found = await readFlags({ project, flag }, cli);
+    const old = found.flags[0] as FlagInfo;
     const plan = [
       `This replaces ${flag} in ${project}.`,
       details([
@@ -165,9 +168,9 @@ const set: Command<Named & Definition & { value?: PlainFlag }> = {
       ]),
       await differenceOf(input, old.description ? { description: old.description, ...definition } : definition, cli),
     ];
-    await warnIfKilled(old, 'rule', cli);
+    warnIfKilled(old, 'rule', cli);
     if (!(await cli.confirm('Replace it?', plan, { flag: old, definition }))) return;
-    const changed = await (await cli.operations()).flags.set(project, flag, definition, { ifRevision: old.revision, ...cli.change });
+    const changed = await (await cli.operations()).flags.set(project, flag, definition, { ifRevision: found.revision, ...cli.change });
     cli.show(changed, `Replaced ${flag} in ${project} (revision ${changed.revision}).`);
   },
 };
@@ -202,7 +205,7 @@ const rollout: Command<Named & StageInput & { percent?: number }> = {
     if (percent === undefined) throw new Failure('usage', 'the percentage is missing: pass one such as 25, or --stages 1%,10%,100%');
     const old = await readFlag(input, cli);
     const step = `${flag} in ${project}${old.percent === null ? '' : ` from ${old.percent}%`} to ${percent}%`;
-    await warnIfKilled(old, 'percentage', cli);
+    warnIfKilled(old, 'percentage', cli);
     if (cli.isDryRun([`This changes ${step}.`, await audienceLine(old, cli)], { flag: old, percent })) return;
     const changed = await (await cli.operations()).flags.setPercent(project, flag, percent, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, `Changed ${step} (revision ${changed.revision}).`);
@@ -232,9 +235,9 @@ const describe: Command<Named & { text: string }> = {
 
 const kill: Command<Named> = {
   name: 'kill',
-  summary: 'Kill a flag: at once, all callers get the default in their code',
+  summary: 'Turn a flag off for everyone, at once',
   details: [
-    'A feature whose default is true stays on. The command warns if an application has reported such a default.',
+    'A boolean flag is then false, whatever its default. Callers of other types get the default in their code.',
     'The rule stays, and "conclave flags revive" brings it back.',
   ],
   examples: [['Kill this flag', "conclave flags kill shop new-checkout --reason 'payments fail'"]],
@@ -244,7 +247,7 @@ const kill: Command<Named> = {
     const { project, flag } = input;
     const old = (await readFlags({ project, flag, skipsReports: true }, cli)).flags[0] as FlagInfo;
     const isKilled = old.state === 'killed';
-    const effect = `Callers get ${callersDefault}.`;
+    const effect = `Until it is revived, ${killEffect(old)}.`;
     const plan = isKilled
       ? `${flag} is killed already. ${effect}`
       : [`This kills ${flag} in ${project}. ${effect}`, await audienceLine(old, cli)];
@@ -252,7 +255,7 @@ const kill: Command<Named> = {
       const changed = isKilled ? { revision: '0' } : await (await cli.operations()).flags.kill(project, flag, cli.change);
       cli.show(changed, [outcome(changed, `Killed ${flag} in ${project}`, `${flag} is killed already`), effect]);
     }
-    await tellDefaults(old, cli);
+    await warnOfOlderReleases(old, cli);
   },
 };
 
@@ -281,7 +284,10 @@ const remove: Command<Named> = {
   async run(input, cli) {
     const { project, flag } = input;
     const old = await readFlag(input, cli);
-    const plan = [`This deletes ${flag} from ${project}. Its callers get their default values.`, await audienceLine(old, cli)];
+    const plan = [
+      `This deletes ${flag} from ${project}. ${old.state === 'killed' ? 'It stays killed' : 'Its callers get their default values'}.`,
+      await audienceLine(old, cli),
+    ];
     if (!(await cli.confirm('Delete it?', plan, { flag: old }))) return;
     const changed = await (await cli.operations()).flags.remove(project, flag, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, `Removed ${flag} from ${project} (revision ${changed.revision}).`);
@@ -381,8 +387,9 @@ const exportFile: Command<{ project: string; output?: string; short?: boolean }>
     const ops = await cli.operations();
     const shortForm = short === true ? await ops.flags.exportShort(project, cli.request) : undefined;
     const { file, problems, revision } = shortForm ?? (await ops.flags.export(project, cli.request));
-    for (const { name, state } of (await ops.flags.list({ project, ...cli.request })).flags)
-      if (state === 'killed') cli.terminal.warn(`${name} is killed, so the file disables it: an import of the file kills it again`);
+    for (const { name, state, definition } of (await ops.flags.list({ project, ...cli.request })).flags)
+      if (state === 'killed' && definition !== null)
+        cli.terminal.warn(`${name} is killed, so the file disables it: an import of the file kills it again`);
     const flags = Object.keys(file.flags).length;
     if (output === undefined || isStandardOutput(output)) {
       if (cli.isDryRun(`This prints ${count(flags, 'flag')}.`, { flags })) return;
@@ -396,8 +403,7 @@ const exportFile: Command<{ project: string; output?: string; short?: boolean }>
 };
 
 const onHint = '"conclave flags set <project> <flag> true" gives a flag to everyone, and "conclave flags revive" ends a kill';
-const offHint =
-  '"conclave flags set <project> <flag> false" gives false to everyone, and "conclave flags kill <project> <flag>" gives callers the default in their code';
+const offHint = '"conclave flags kill <project> <flag>" turns a flag off, and keeps its rule';
 
 export const flags: Command<{ project?: string }> = {
   ...list,
@@ -426,15 +432,14 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
   const { flags } = await cli.operations();
   const all = await flags.list({ project, ...cli.request });
   const listed = all.flags.find(({ name }) => name === flag);
-  // The kill switch of a removed flag is listed too.
-  const old = listed?.definition === null && listed.invalidText === null ? undefined : listed;
+  const old = listed !== undefined && isRemoved(listed) ? undefined : listed;
   if (old === undefined) assertPermitted(all);
   else assertSameType(old, value);
   const [difference] = (await flags.import(project, { flags: { [flag]: value } }, { preview: true, ...cli.request })).differences;
   const hide = await cli.hider();
   const shown = brief(JSON.stringify(hide({ name: flag, definition: null, value }).value));
   const data = { flag: old ?? null, definition: difference?.value ?? old?.definition };
-  if (listed !== undefined) await warnIfKilled(listed, 'value', cli);
+  if (listed !== undefined) warnIfKilled(listed, 'value', cli);
   if (difference === undefined) {
     const same = `${flag} in ${project} is ${shown} already.`;
     if (!cli.isDryRun(same, data)) cli.show({ revision: '0' }, same);
@@ -575,40 +580,18 @@ async function differenceOf({ project, flag }: Named, definition: FlagDefinition
   }
 }
 
-function commandFor(verb: 'set' | 'revive', { project, name }: FlagInfo, cli: Context): string {
+function warnIfKilled(flag: FlagInfo, part: 'value' | 'rule' | 'percentage', cli: Context): void {
+  const { project, name, state } = flag;
+  if (state !== 'killed') return;
   const dashes = project.startsWith('-') || name.startsWith('-') ? '-- ' : '';
-  return cli.withConnection(`conclave flags ${verb} ${dashes}${shellWord(project)} ${shellWord(name)}${verb === 'set' ? ' false' : ''}`);
+  const command = cli.withConnection(`conclave flags revive ${dashes}${shellWord(project)} ${shellWord(name)}`);
+  cli.terminal.warn(`${name} is killed, so the ${part} has no effect until you run "${command}"`);
 }
 
-async function warnIfKilled(flag: FlagInfo, part: 'value' | 'rule' | 'percentage', cli: Context): Promise<void> {
-  if (flag.state !== 'killed') return;
-  const effect = `Until then, callers get ${declaredDefault(await cli.forPeople(flag))}`;
-  cli.terminal.warn(`${flag.name} is killed, so the ${part} has no effect until you run "${commandFor('revive', flag, cli)}". ${effect}`);
-}
-
-/** Says what applications declare for a flag after its kill, and warns if that leaves the feature on. Never rejects. */
-async function tellDefaults(flag: FlagInfo, cli: Context): Promise<void> {
-  const { project, name } = flag;
+/** Warns if an application declares `true` for a killed flag. Never rejects. */
+async function warnOfOlderReleases({ project, name }: FlagInfo, cli: Context): Promise<void> {
   const { flags } = await cli.operations();
-  const reading = flags.declaredDefaults(project, name, { deadlineMs: reportsDeadlineMs, ...cli.request });
-  const declared = await cli.forPeople(await reading.catch((error: unknown) => ({ failure: failureOf(error).kind })));
-  const tell = (text: string): void => (cli.options.json === true ? undefined : cli.terminal.print(text));
-  if (declared === undefined) return tell('No application has reported its default.');
-  if ('failure' in declared) {
-    const cause =
-      declared.failure === 'denied'
-        ? 'the user may not read the reports of applications'
-        : 'the reports of applications could not be read within a second';
-    return cli.terminal.say(`The defaults are unknown, because ${cause}.`);
-  }
-  if (!declared.hasTrue) return tell(`Reports say that ${declared.text}.`);
-  cli.terminal.warn(`${declared.text}, so the feature can be on while ${name} is killed`);
-  cli.terminal.say(
-    'To turn it off, set the flag to false, and only then revive it:',
-    details([
-      ['  1.', commandFor('set', flag, cli)],
-      ['  2.', commandFor('revive', flag, cli)],
-    ]),
-    'If the flags are in git, put the false there too. Otherwise the pipeline stops, and an import without --wait turns the feature on again.',
-  );
+  // The kill is done, and reports only add a hint.
+  const declared = await flags.declaredDefaults(project, name, { deadlineMs: reportsDeadlineMs, ...cli.request }).catch(() => undefined);
+  if (declared?.hasTrue) cli.terminal.warn(`${(await cli.forPeople(declared)).text}: processes of 0.8.0 or older keep that default`);
 }

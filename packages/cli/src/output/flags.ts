@@ -11,11 +11,22 @@ const reasons: Readonly<Record<string, string>> = {
   ERROR: 'the flag cannot be evaluated',
 };
 
-export const callersDefault = 'the default in their code';
+const callersDefault = 'the default in their code';
 
 /** Names what callers get from a flag that is not enabled, with what applications have reported. */
 export function declaredDefault({ declaredDefaults }: FlagInfo): string {
   return declaredDefaults === undefined ? callersDefault : `${callersDefault} (${declaredDefaults.text})`;
+}
+
+/** Says what a kill does to the callers of a flag. */
+export function killEffect({ definition }: FlagInfo): string {
+  const [first = false] = Object.values(definition?.variants ?? {});
+  return typeof first === 'boolean' ? 'it is off for everyone' : `callers get ${callersDefault}`;
+}
+
+/** Returns whether only the kill switch of a flag is left. */
+export function isRemoved({ definition, invalidText }: FlagInfo): boolean {
+  return definition === null && invalidText === null;
 }
 
 export function overview({ flags, mismatches = [] }: FlagList): View {
@@ -130,8 +141,11 @@ function stateOf({ state, killedBy }: FlagInfo): Text {
 
 function audienceOf(flag: FlagInfo): Text {
   const audience = ruleSummary(flag);
-  if (audience === null || flag.state === 'enabled' || flag.state === 'invalid') return audience;
-  return [`callers get ${declaredDefault(flag)}`, tinted('dim', `; ${audience} once ${flag.state === 'killed' ? 'revived' : 'enabled'}`)];
+  if (flag.state === 'killed') {
+    const later = audience === null ? `the flag is ${isRemoved(flag) ? 'removed' : 'invalid'}` : `${audience} once revived`;
+    return [killEffect(flag).replace('it is ', ''), tinted('dim', `; ${later}`)];
+  }
+  return flag.state === 'disabled' ? [`callers get ${declaredDefault(flag)}`, tinted('dim', `; ${audience} once enabled`)] : audience;
 }
 
 /** A percentage within a larger rule applies only to those whom the rule leaves to it. */

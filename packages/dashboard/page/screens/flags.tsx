@@ -2,18 +2,16 @@ import type { FlagContext, FlagDefinition } from '@conclave/recipes';
 import type { FlagInfo, FlagMismatch, FlagRuleResult } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
-import { call, session, useFeed } from '../connection.ts';
+import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field, useCanWrite } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
-import { forThisStore } from '../findings.tsx';
-import { count, cut, indented, sentence, shellWord } from '../format.ts';
+import { count, cut, indented, sentence } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice } from '../parts.tsx';
 import { linkTo, usePlace } from '../place.ts';
 import { RuleEditor, type ValidFlag } from '../rule-editor.tsx';
 import { listIn } from '../rules.ts';
 import type { Screen } from '../screen.ts';
-import { useValue } from '../state.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 
 const example = `import { flags, rollout } from '@conclave/recipes';
@@ -221,7 +219,7 @@ function One({ project, name }: { project: string; name: string }) {
         ]}
         badge={flag && <State flag={flag} />}
       >
-        {flag && <Action label="Edit as JSON" dialog={() => <EditJson flag={flag} />} />}
+        {flag && !isRemoved(flag) && <Action label="Edit as JSON" dialog={() => <EditJson flag={flag} />} />}
       </Heading>
       <Loaded answer={answer}>
         {() => (
@@ -238,11 +236,10 @@ function One({ project, name }: { project: string; name: string }) {
             )}
             {flag?.state === 'killed' && (
               <Notice tone="critical">
-                Killed{flag.killedBy && ` by ${flag.killedBy}`}. Callers get the default in their code, and the rules have no effect until
-                you revive the flag.
+                Killed{flag.killedBy && ` by ${flag.killedBy}`}. {killEffect(flag)}, and the rules have no effect until you revive the flag.
               </Notice>
             )}
-            {flag?.state === 'killed' && <StaysOn flag={flag} />}
+            {flag?.state === 'killed' && <OlderReleases flag={flag} />}
             {flag?.issue && <Notice tone={flag.state === 'invalid' ? 'critical' : 'warning'}>{sentence(flag.issue)}</Notice>}
             {mismatch && <Notice tone={mismatch.kind === 'undeclared' ? 'info' : 'warning'}>{sentence(mismatch.message)}</Notice>}
             {flag && <Audience flag={flag} />}
@@ -254,7 +251,7 @@ function One({ project, name }: { project: string; name: string }) {
       <Card title="History">
         <Loaded answer={history}>{(list) => <History list={list} />}</Loaded>
       </Card>
-      {flag && canWrite && (
+      {flag && !isRemoved(flag) && canWrite && (
         <p class="flag-footer">
           <Muted>Once no code reads this flag, you can delete it.</Muted>
           <Action label="Delete" about={name} dialog={() => <Remove flag={flag} />} />
@@ -264,7 +261,16 @@ function One({ project, name }: { project: string; name: string }) {
   );
 }
 
-/** Has a button and no switch, because a killed flag can be on. */
+/** Returns whether only the kill switch of a flag is left. */
+function isRemoved({ definition, invalidText }: FlagInfo): boolean {
+  return definition === null && invalidText === null;
+}
+
+function killEffect({ definition }: FlagInfo): string {
+  const [first = false] = Object.values(definition?.variants ?? {});
+  return typeof first === 'boolean' ? 'It is off for everyone' : 'Callers get the default in their code';
+}
+
 function State({ flag }: { flag: FlagInfo }) {
   const { name, state, isOffForAll } = flag;
   const isEnabled = state === 'enabled';
@@ -280,47 +286,40 @@ function State({ flag }: { flag: FlagInfo }) {
 }
 
 function Kill({ flag }: { flag: FlagInfo }) {
-  const { project, name, declaredDefaults } = flag;
+  const { project, name } = flag;
   return (
     <Dialog
       title={`Kill ${name}?`}
       verb="Kill"
-      done={`${name} is killed. Callers get the default in their code${declaredDefaults ? `: ${declaredDefaults.text}` : ''}.`}
+      done={`${name} is killed. ${killEffect(flag)}.`}
       isDangerous
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
-      <p>At once, callers get the default in their code. The rules are kept until you revive the flag.</p>
-      {declaredDefaults?.hasTrue === false && <p>Reports say that {declaredDefaults.text}.</p>}
-      <StaysOn flag={flag} />
+      <p>{killEffect(flag)} at once. The rules are kept until you revive the flag.</p>
+      <OlderReleases flag={flag} />
       <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );
 }
 
-/** Warns if an application has reported a default that leaves the feature on. */
-function StaysOn({ flag: { project, name, declaredDefaults } }: { flag: FlagInfo }) {
-  const user = useValue(session);
+function OlderReleases({ flag: { declaredDefaults } }: { flag: FlagInfo }) {
   if (!declaredDefaults?.hasTrue) return null;
-  const dashes = project.startsWith('-') || name.startsWith('-') ? '-- ' : '';
-  const command = forThisStore(`conclave flags set ${dashes}${shellWord(project)} ${shellWord(name)} false`, user);
-  return (
-    <Notice tone="warning">
-      Reports say that {declaredDefaults.text}, so the feature can be on while the flag is killed. To turn it off, set the flag to false
-      with <code>{command}</code>, and only then revive it. If the flags are in git, put the false there too. Otherwise the pipeline stops,
-      and an import without <code>--wait</code> turns the feature on again.
-    </Notice>
-  );
+  return <Notice tone="warning">Reports say that {declaredDefaults.text}: processes of 0.8.0 or older keep that default.</Notice>;
 }
 
 function Revive({ flag }: { flag: FlagInfo }) {
   const { project, name, definition, revision } = flag;
-  const why = definition === null ? 'invalid' : definition.state === 'DISABLED' && 'disabled in its definition';
+  const why = isRemoved(flag)
+    ? 'removed'
+    : definition === null
+      ? 'invalid'
+      : definition.state === 'DISABLED' && 'disabled in its definition';
   return (
     <Dialog
       title={`Revive ${name}?`}
       verb="Revive"
       done={why ? `${name} is no longer killed, but still ${why}.` : `${name} is revived.`}
-      run={(reason) => call('flags.revive', { project, name, ifRevision: revision, reason })}
+      run={(reason) => call('flags.revive', { project, name, ifRevision: isRemoved(flag) ? undefined : revision, reason })}
     >
       <p>{flag.audience}</p>
       {why && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
@@ -468,7 +467,11 @@ function Remove({ flag }: { flag: FlagInfo }) {
       isDangerous
       run={(reason) => call('flags.remove', { project, name, ifRevision: revision, reason })}
     >
-      <p>This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, kill it instead.</p>
+      <p>
+        {flag.state === 'killed'
+          ? 'This removes the flag with its rules. Its name stays killed.'
+          : 'This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, kill it instead.'}
+      </p>
       <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );

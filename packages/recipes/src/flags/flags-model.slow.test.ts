@@ -56,7 +56,8 @@ class Model {
 
   /** Returns the values of a flag for staff and for others. Undefined stands for the caller's default value. */
   answers(name: string): readonly (boolean | undefined)[] {
-    const flag = this.#killed.has(name) ? undefined : this.#flags.get(name);
+    if (this.#killed.has(name)) return [false, false];
+    const flag = this.#flags.get(name);
     if (flag === undefined || flag === 'bad' || (flag === 'staff' && !this.hasStaff)) return [undefined, undefined];
     return flag === 'staff' ? [true, false] : [flag === 'on', flag === 'on'];
   }

@@ -100,7 +100,7 @@ function follow({ header, selector = '' }: Selected = {}): {
 }
 
 describe('a sync stream', () => {
-  test('starts with all flags, then sends each change, with killed flags disabled', async () => {
+  test('starts with all flags, then sends each change, with a killed boolean as false', async () => {
     await shop.set('new-checkout', { ...onOff, metadata: { team: 'cart' } });
     const { received } = follow({ selector: 'flagSetId=shop' });
     await eventually('the first state arrives', () => received.length === 1);
@@ -112,7 +112,7 @@ describe('a sync stream', () => {
     const metadata = { team: 'cart', flagSetId: 'shop' };
     expect(received).toEqual([
       { 'new-checkout': { ...onOff, metadata } },
-      { 'new-checkout': { ...onOff, metadata, state: 'DISABLED' } },
+      { 'new-checkout': { state: 'ENABLED', variants: { off: false }, defaultVariant: 'off', metadata } },
       { 'new-checkout': { ...onOff, metadata } },
       {},
     ]);
@@ -140,7 +140,7 @@ describe('a sync stream', () => {
     await shop.set('new-checkout', onOff);
     await shop.kill('new-checkout');
     await eventually('all other streams have the kill', () =>
-      others.every(({ received }) => received.at(-1)?.['new-checkout']?.state === 'DISABLED'),
+      others.every(({ received }) => received.at(-1)?.['new-checkout']?.defaultVariant === 'off'),
     );
     expect(gone?.received).toHaveLength(1);
   });
@@ -305,7 +305,9 @@ describe("flagd's provider for Node", () => {
       for (const context of contexts) {
         const { value, variant, reason, errorCode } = shop.details(name, false, context);
         const theirs = await app.getBooleanDetails(name, false, context);
-        expect([name, theirs.value, theirs.variant, theirs.reason, theirs.errorCode]).toEqual([name, value, variant, reason, errorCode]);
+        // A killed boolean is sent as enabled.
+        const sent = name === 'old' ? 'STATIC' : reason;
+        expect([name, theirs.value, theirs.variant, theirs.reason, theirs.errorCode]).toEqual([name, value, variant, sent, errorCode]);
       }
   });
 
@@ -322,4 +324,23 @@ describe("flagd's provider for Node", () => {
     await serve(port);
     await eventually('the flags are synced', () => app.getBooleanValue('since', false));
   });
+});
+
+test('the provider of flagd gives false for a killed boolean, and the default for other types and for DISABLED', async () => {
+  await shop.import({ flags: { pay: true, gone: true, broken: true, size: 20, paused: { ...onOff, state: 'DISABLED' } } });
+  for (const name of ['pay', 'gone', 'broken', 'size']) await shop.kill(name);
+  await client.put('conclave/flags/1/shop/flag/broken', '{');
+  await shop.set('gone', undefined);
+  const provider = new FlagdProvider({ resolverType: 'in-process', host: '127.0.0.1', port, selector: 'flagSetId=shop' }, silent);
+  await OpenFeature.setProviderAndWait('killed', provider);
+  try {
+    const app = OpenFeature.getClient('killed');
+    for (const name of ['pay', 'gone', 'broken']) expect(await app.getBooleanValue(name, true), name).toBe(false);
+    expect(await app.getNumberValue('size', 5)).toBe(5);
+    expect(await app.getBooleanValue('paused', true)).toBe(true);
+    await shop.revive('pay');
+    await eventually('the revival arrives', () => app.getBooleanValue('pay', false));
+  } finally {
+    await OpenFeature.clearProviders();
+  }
 });

@@ -305,8 +305,8 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   }
 
   /**
-   * Disables a flag, regardless of its definition. Callers get their default values, which may be `true`, until {@link Flags.revive} is called.
-   * Resolves with the revision.
+   * Turns a flag off until {@link Flags.revive} is called, even if it is set or removed. A boolean is then `false`, whatever its default.
+   * Callers of other types get their default values. Resolves with the revision.
    *
    * @throws ConclaveError `invalid-argument` if the flag does not exist, `conflict`, `unavailable`, `deadline-exceeded`, …
    */

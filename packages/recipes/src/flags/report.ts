@@ -150,7 +150,8 @@ export function withApplications(flag: FlagInfo, reports: Reports): FlagInfo {
   const declared = { ...flag, declaredBy: applicationsOf(uses) };
   const declaredDefaults = defaultsOf(uses);
   if (declaredDefaults === undefined) return declared;
-  const audience = flag.state === 'enabled' ? flag.audience : withDeclaredDefaults(`${flag.audience}`, declaredDefaults.text);
+  const audience =
+    flag.state === 'enabled' || flag.state === 'killed' ? flag.audience : withDeclaredDefaults(`${flag.audience}`, declaredDefaults.text);
   return { ...declared, audience: `${audience}`, declaredDefaults };
 }
 
@@ -192,7 +193,8 @@ function mismatchOf(flag: FlagInfo | undefined, declared: readonly Use[] | undef
   const stored = typeOfFlag(flag?.definition);
   // An invalid flag has no type, and is listed with its own fault.
   if (flag !== undefined && stored === undefined) return undefined;
-  const others = declared.filter(({ type }) => type !== stored);
+  // A kill gives false to those who read a boolean.
+  const others = declared.filter(({ type }) => type !== stored && (type !== 'boolean' || flag?.state !== 'killed'));
   if (others.length === 0) return undefined;
   const applications = applicationsOf(others);
   const uses = [...new Set(others.map(({ application, type }) => `${application} (${type})`))].sort().join(', ');

@@ -1,5 +1,6 @@
 /** Puts the rules of a flag into words. A part without exact words is called custom, so that no sentence claims too much. */
 import type { JsonValue } from '@conclave/sdk';
+import { typeOfFlag } from '../definition/declaration.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { comparisonOf, conditionsOf, type FlagRule, type FlagRuleCondition, operationOf, splitIn, variableIn } from './flag-rules.ts';
 import type { AttributeValue } from './rollout.ts';
@@ -21,6 +22,7 @@ interface ServedRule {
 }
 
 const callersDefault = 'the default in the code';
+const offWhileKilled = 'Off for everyone while the flag is killed';
 const customResult = 'the result of a custom rule';
 /** Number of rules that a sentence spells out. */
 const rulesMax = 6;
@@ -42,6 +44,7 @@ const verbs = {
 /** Returns one sentence that says who gets which variant. @param state - reason why the rules do not apply now */
 export function audienceOf(flag: FlagDefinition, rules: readonly FlagRule[], state?: 'killed' | 'disabled'): string {
   const clauses = clausesOf(flag, rules).join('; ');
+  if (state === 'killed' && typeOfFlag(flag) === 'boolean') return `${offWhileKilled}; after that, ${clauses}.`;
   if (state !== undefined) return `Everyone gets ${callersDefault} while the flag is ${state}; after that, ${clauses}.`;
   return `${clauses.charAt(0).toUpperCase()}${clauses.slice(1)}.`;
 }
@@ -57,7 +60,7 @@ export function withPlainValue(audience: string, flag: FlagDefinition | null): s
   return audience.replace('"fixed" for everyone', () => `${shown} for everyone`);
 }
 
-/** Adds what applications declare to the sentence of a flag that is not enabled. Keeps its end, where `withoutSecrets` finds a value. */
+/** Adds what applications declare to the sentence of a flag that is disabled or invalid. Keeps its end, where `withoutSecrets` finds a value. */
 export function withDeclaredDefaults(audience: string, declared: string): string {
   return audience.replace(callersDefault, () => `${callersDefault} (${declared})`);
 }
@@ -67,7 +70,10 @@ export function isAbridged(audience: string): boolean {
   return /\d listed |a long text|a custom |further rules/.test(audience);
 }
 
-export const invalidAudience: string = `Everyone gets ${callersDefault}, because the flag is invalid.`;
+/** Returns the sentence of a flag that cannot be evaluated. */
+export function audienceWithout(cause: 'invalid' | 'removed', isKilled: boolean): string {
+  return `${isKilled ? `${offWhileKilled}; after that, everyone` : 'Everyone'} gets ${callersDefault}, because the flag is ${cause}.`;
+}
 
 /** Adds the words to each condition. */
 export function withTexts(rules: readonly FlagRule[]): FlagRule[] {

@@ -4,17 +4,17 @@ import type { Problem } from '../../core/listings/listing.ts';
 import type { FlagContext, FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagSet } from '../evaluation/flag-set.ts';
 import type { FlagLayout } from '../layout.ts';
-import { audienceOf, invalidAudience, isOffForAll, withPlainValue, withTexts } from './audience.ts';
+import { audienceOf, audienceWithout, isOffForAll, withPlainValue, withTexts } from './audience.ts';
 import { contentOf } from './flag-editor.ts';
 import { asKilled, type FlagFile, toFlagFile } from './flag-file.ts';
 import { type FlagRule, rulesOf } from './flag-rules.ts';
 import { percentOf, percentScopeOf } from './rollout.ts';
 
-/** Flag as it is stored. */
+/** Flag as it is stored. A killed name is listed even if its flag is removed, without `definition` and `invalidText`. */
 export interface FlagInfo {
   readonly project: string;
   readonly name: string;
-  /** With any other state than `enabled`, callers get their default values. */
+  /** A killed boolean is `false`. In all other cases but `enabled`, callers get their default values. */
   readonly state: 'enabled' | 'disabled' | 'killed' | 'invalid';
   // `description`, `audience` and `rules` are always set. They are optional so that programs written for 0.2.0 still compile.
   readonly description?: string | null;
@@ -36,7 +36,7 @@ export interface FlagInfo {
   readonly killedBy: string | null;
   /** Fault of the flag, which may still be in use. */
   readonly issue: string | null;
-  /** Revision of the definition, or of a later kill switch. Changes take it as `ifRevision`. */
+  /** Revision of the definition, or of a later kill switch. Changes take it as `ifRevision`, or that of the list if the flag is removed. */
   readonly revision: string;
   /** Applications that declare it with `report`, sorted. Only the operations set it, and only if there is one. */
   readonly declaredBy?: readonly string[];
@@ -48,7 +48,7 @@ export interface FlagInfo {
 
 /** Defaults of a boolean flag, as applications have reported them. A call can pass another default, and a report can be old. */
 export interface DeclaredDefaults {
-  /** Whether an application declares `true`, so that a kill may leave its feature on. */
+  /** Whether an application declares `true`, so that its feature is on without the flag. */
   readonly hasTrue: boolean;
   /** Such as `cart declares true, web declares false`. Its wording may change. */
   readonly text: string;
@@ -79,8 +79,6 @@ interface Subject {
 
 type Explanation = Required<Pick<FlagInfo, 'rules' | 'audience'>> & { readonly isOff: boolean };
 
-const invalidExplanation: Explanation = { rules: [], audience: invalidAudience, isOff: false };
-
 /** Rules of the definitions that were listed before. A change of one flag lists all of them again. */
 const knownRules = new WeakMap<StoredKey, Explanation & { readonly state: string }>();
 
@@ -100,7 +98,10 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
     const { value = null, variant = null, reason = 'ERROR' } = context === undefined ? {} : set.evaluate(name, context, wall);
     const state =
       kill !== undefined ? 'killed' : definition === null ? 'invalid' : definition.state === 'DISABLED' ? 'disabled' : 'enabled';
-    const { rules, audience, isOff } = definition === null ? invalidExplanation : explained(keys.get(key) as StoredKey, definition, state);
+    const { rules, audience, isOff } =
+      definition === null
+        ? { rules: [], audience: audienceWithout(keys.has(key) ? 'invalid' : 'removed', state === 'killed'), isOff: false }
+        : explained(keys.get(key) as StoredKey, definition, state);
     const percent = definition && percentOf(definition);
     return {
       project,

@@ -101,6 +101,8 @@ export class FlagCompiler {
       if (compiled.isTimed) timed.add(name);
     }
     for (const [name, key] of found.kill) {
+      if (name === '') found.kill.delete(name);
+      else if (!versions.has(name)) versions.set(name, `removed ${key.modRevision}`);
       // The switch of a removed flag stays, and is no typing error. So `checkout-2` is not suggested for a switch `checkout-1`.
       const isAlike = (other: string): boolean => Math.abs(other.length - name.length) <= 1 && digitsOf(other) === digitsOf(name);
       const meant = found.flag.has(name) ? undefined : nearest(name, [...found.flag.keys()].filter(isAlike));

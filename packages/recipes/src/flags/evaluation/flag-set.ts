@@ -57,11 +57,16 @@ export interface FlagSetInit {
   readonly killed: ReadonlySet<string>;
   /** Reasons why flags are left out, by flag. */
   readonly faults: ReadonlyMap<string, string>;
-  /** Version of each flag. Differs after every change that can affect the value of the flag. */
+  /** Version of each flag and each killed name. Differs after every change that can affect the value of the flag. */
   readonly versions: ReadonlyMap<string, string>;
   /** Flags with rules that read the time. */
   readonly timed: ReadonlySet<string>;
 }
+
+/** Variant of a killed boolean flag, whatever its definition has. */
+const killedVariant = 'off';
+/** Providers of flagd take no value from a disabled flag. */
+const killedDefinition = { state: 'ENABLED', variants: { [killedVariant]: false }, defaultVariant: killedVariant };
 
 /** All flags of a project at one point in time. */
 export class FlagSet {
@@ -85,30 +90,36 @@ export class FlagSet {
 
   /**
    * Returns the flags as JSON for evaluators in other processes, by name. As in messages of flagd itself, references are replaced
-   * by their evaluators. Killed flags are disabled. Each flag is separate, so that readers can refuse one and accept the others.
+   * by their evaluators. Each flag is separate, so that readers can refuse one and accept the others.
    */
   definitions(flagSetId: string): ReadonlyMap<string, string> {
     const { compiled, killed } = this.#init;
-    return new Map(
-      [...compiled]
-        .filter(([, { isPortable }]) => isPortable)
-        .map(([name, { flag, targeting }]) => {
-          const { defaultVariant, state, variants, metadata } = flag;
-          const definition = {
-            state: killed.has(name) ? 'DISABLED' : state,
-            variants: Object.fromEntries(variants),
-            defaultVariant,
-            targeting: targeting ?? undefined,
-            metadata: { ...metadata, flagSetId },
-          };
-          return [name, withFlagdTime(JSON.stringify(definition))];
-        }),
-    );
+    const definitions = new Map<string, string>();
+    for (const [name, { flag, targeting, isPortable }] of compiled) {
+      if (!isPortable) continue;
+      const { defaultVariant, state, variants, metadata } = flag;
+      const definition = {
+        state: killed.has(name) ? 'DISABLED' : state,
+        variants: Object.fromEntries(variants),
+        defaultVariant,
+        targeting: targeting ?? undefined,
+        metadata: { ...metadata, flagSetId },
+      };
+      definitions.set(name, withFlagdTime(JSON.stringify(definition)));
+    }
+    for (const name of killed) {
+      if (this.#typeOf(name) !== 'boolean') continue;
+      const metadata = this.isPortable(name) ? compiled.get(name)?.flag.metadata : undefined;
+      definitions.set(name, JSON.stringify({ ...killedDefinition, metadata: { ...metadata, flagSetId } }));
+    }
+    return definitions;
   }
 
   /** Evaluates a flag. Never throws. */
   answer<T>(type: FlagType, name: string, defaultValue: T, context: FlagContext | undefined, wall: () => number): FlagDetails<T> {
-    const { compiled, core, faults } = this.#init;
+    const { compiled, core, faults, killed } = this.#init;
+    if (killed.size > 0 && type === 'boolean' && killed.has(name))
+      return { value: false as T, variant: killedVariant, reason: 'DISABLED', flagMetadata: {} };
     try {
       const given = this.#contextOf(name, context, wall);
       const details = core.resolve(type, name, defaultValue as never, given) as FlagDetails<T>;
@@ -134,8 +145,7 @@ export class FlagSet {
 
   /** Evaluates a flag of any type. The value is undefined if callers get their default values. Never throws. */
   evaluate(name: string, context: FlagContext, wall: () => number): FlagDetails<JsonValue | undefined> {
-    const [first] = this.#init.compiled.get(name)?.flag.variants.values() ?? [];
-    return this.answer<JsonValue | undefined>(first === undefined ? 'boolean' : (typeof first as FlagType), name, undefined, context, wall);
+    return this.answer<JsonValue | undefined>(this.#typeOf(name), name, undefined, context, wall);
   }
 
   /** Returns the variant for a context, or undefined if callers get their default values. */
@@ -148,6 +158,12 @@ export class FlagSet {
 
   valueOfVariant(name: string, variant: string): JsonValue {
     return (this.#init.core.getFlag(name)?.variants.get(variant) ?? null) as JsonValue;
+  }
+
+  /** A flag that is missing or invalid counts as a boolean, so that its kill gives false. */
+  #typeOf(name: string): FlagType {
+    const [first = false] = this.#init.compiled.get(name)?.flag.variants.values() ?? [];
+    return typeof first as FlagType;
   }
 
   #contextOf(name: string, context: FlagContext | undefined, wall: () => number): never {

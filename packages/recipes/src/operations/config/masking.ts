@@ -40,7 +40,10 @@ function inResult(part: unknown, field: string, owner: readonly string[]): unkno
   const shown = Object.fromEntries(entries);
   // The sentence of a plain flag quotes the beginning of its value.
   if (typeof shown.audience === 'string' && !isDeepStrictEqual(plainValueIn(shown.definition), plainValueIn(definition)))
-    shown.audience = `${Object(part).audience}`.replace(/^(Everyone gets .*?; after that, )?.*(?= for everyone\.$)/s, `$1"${mask}"`);
+    shown.audience = `${Object(part).audience}`.replace(
+      /^((?:Everyone gets|Off for) .*?; after that, )?.*(?= for everyone\.$)/s,
+      `$1"${mask}"`,
+    );
   if (old === undefined) return shown;
   return { ...shown, ...summariesOf(part, !isDeepStrictEqual([shown.old, shown.value], [old, value])) };
 }

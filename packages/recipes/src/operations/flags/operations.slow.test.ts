@@ -51,7 +51,7 @@ onEveryTarget('operations on flags', (target) => {
       [
         ['a/b', 'color', 'enabled', null, 'grün'],
         ['a/b', 'size', 'disabled', null, null],
-        ['shop', 'killed', 'killed', 'ada', null],
+        ['shop', 'killed', 'killed', 'ada', false],
         ['shop', 'null', 'invalid', null, null],
         ['shop', 'text', 'invalid', null, null],
       ],

@@ -285,7 +285,7 @@ export class FlagOperations {
     return await (await editorOf(client, project)).setRules(name, rules, { ...checked, ...authorshipIn(checked, by) });
   }
 
-  /** Makes all callers get their default values. A flag whose default is `true` then stays on. */
+  /** Turns a flag off: a boolean is `false`, whatever its default. Callers of other types get their default values. */
   kill(project: string, name: string, options: FlagChangeOptions = {}): Promise<Changed> {
     return this.#change(project, tables.edit, options, (editor, given) => editor.kill(name, given));
   }
@@ -331,6 +331,8 @@ export class FlagOperations {
         else if ((kind !== 'flag' || isReadable(kv, problems)) && byProject.get(project)?.push(kv) === undefined)
           byProject.set(project, [kv]);
       }
+      // A killed flag that is too large to list is not removed.
+      const skipped = new Set(problems.map(({ key }) => key));
       const flags: FlagInfo[] = [];
       const evaluators: EvaluatorInfo[] = [];
       for (const [project, keys] of [...byProject].sort(([one], [other]) => (one < other ? -1 : 1))) {
@@ -340,7 +342,7 @@ export class FlagOperations {
         const set = compiler.read(keys);
         for (const { key, reason } of set.issues) problems.push({ code: 'invalid-value', key, message: reason });
         for (const flag of flagsIn({ project, layout, set }, context, () => client.runtime.wall()))
-          flags.push(withApplications(flag, reports));
+          if (!skipped.has(`${layout.home}flag/${flag.name}`)) flags.push(withApplications(flag, reports));
         const rules = contentOf(
           layout,
           keys.flatMap(({ key, value }) => (layout.parse(key)?.[0] === 'evaluator' ? [[key, value]] : [])),

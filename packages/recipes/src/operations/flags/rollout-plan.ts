@@ -54,7 +54,7 @@ function enabledFlag({ client, name: project, layout, compiler }: FlagEditorInit
   const { state = 'invalid', definition } = all.find((one) => one.name === name) ?? {};
   if (state === 'enabled') return definition as FlagDefinition;
   const cure = { killed: 'revive it', disabled: 'set its state to ENABLED', invalid: 'set its whole definition' }[state];
-  throw invalidArgument(`the flag ${name} is ${state}, so callers get the default in their code at every stage: ${cure} first`);
+  throw invalidArgument(`the flag ${name} is ${state}, so no stage would have an effect: ${cure} first`);
 }
 
 async function assertPermitted({ client, layout }: FlagEditorInit, name: string, { deadlineMs, signal }: RequestOptions): Promise<void> {
