@@ -52,7 +52,7 @@ test('--exit-code tells whether a file differs, and needs --dry-run', async () =
   expect((await run('flags import shop - --dry-run --exit-code', 'flags: { dark: false }')).code).toBe(13);
 });
 
-test('an import warns of the changes by hand that it replaces, and of no others', async () => {
+test('an import stops at changes by hand, and with --overwrite warns of those that it replaces', async () => {
   await run('flags import shop -', 'flags: { dark: true, size: 20, gone: 1, raw: 1, kept: true }');
   await run('flags rollout shop dark 5 --by bob --reason incident-7');
   await run('flags remove shop gone --by eve --yes');
@@ -65,7 +65,8 @@ test('an import warns of the changes by hand that it replaces, and of no others'
     { name: 'gone', by: 'eve', reason: null },
     { name: 'raw', at: null },
   ]);
-  const { code, stderr } = await run('flags import shop - --yes', file);
+  expect((await run('flags import shop - --yes', file)).code).toBe(6);
+  const { code, stderr } = await run('flags import shop - --yes --overwrite', file);
   expect(code).toBe(0);
   expect(stderr).toMatch(/warning: the flag dark was changed outside an import, by bob at .* \(incident-7\)/);
   expect((await run('flags import shop - --yes', 'flags: { dark: false }')).stderr).toBe('');
@@ -80,7 +81,7 @@ test('an import that creates a project says so, and names a similar one', async 
   expect(stderr).toContain('the project shops is new, and shop exists');
 });
 
-test('a login that may not read the journal can import, and is told what it cannot see', async () => {
+test('a login that may not read the journal can add flags, and needs --overwrite to replace one', async () => {
   await using guarded = await launchServer();
   await using client = await connect(guarded.address);
   await client.roles.add('ci');
@@ -94,7 +95,11 @@ test('a login that may not read the journal can import, and is told what it cann
   const importing = (stdin: string, more = '') =>
     inProcess(`flags import shop - --yes${more}`.split(' '), { url: `etcd://ci:secret@${guarded.address}`, stdin }).ended;
   expect((await importing('flags: { dark: true }')).code).toBe(0);
-  expect(await importing('flags: { dark: false }')).toMatchObject({ code: 0, stderr: expect.stringContaining('may not read the journal') });
+  expect((await importing('flags: { dark: false }')).stderr).toMatch(/nothing was written.*conclave\/journal.*overwrite/);
+  expect(await importing('flags: { dark: false }', ' --overwrite')).toMatchObject({
+    code: 0,
+    stderr: expect.stringContaining('may not read the journal'),
+  });
   expect((await importing('flags: { dark: true }', ' --protect-manual')).stderr).toMatch(/nothing was written.*conclave\/journal/);
 });
 
@@ -217,7 +222,7 @@ test('an import says that a killed flag stays off', async () => {
   await declare({ cart: { defaults: { pay: true } } });
   expect((await run('flags kill shop pay')).stderr).toContain('cart declares true: processes of 0.8.0 or older keep that default');
   const warning = 'pay is killed, and stays so until you revive it: it is off for everyone';
-  expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toContain(warning);
+  expect((await run('flags import shop - --yes --overwrite', 'flags: { pay: false }')).stderr).toContain(warning);
   expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toBe('');
 });
 

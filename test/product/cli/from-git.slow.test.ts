@@ -266,7 +266,8 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
 
   // The `false` belongs in git too.
   expect(await shell.run(ofFlags, 6)).toContain('payments was changed outside an import');
-  await shell.run('conclave flags import shop flags.yaml --yes');
+  await shell.run('conclave flags import shop flags.yaml --yes', 6);
+  await shell.run('conclave flags import shop flags.yaml --yes --overwrite');
   await gets('payments', true);
   for (const name of ['payments', 'coupons', 'refunds', 'chat']) edit(flagsFile, `${name}: true`, `${name}: false`);
   await shell.run(ofFlags);

@@ -49,9 +49,9 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
   if (exitCode === true) cli.exitCode = exitCodes.differs.code;
   if (preview.manualChanges === null)
     cli.terminal.warn(
-      `the user may not read the journal, so changes by hand are not named: grant read permission for the journal of ${project}`,
+      `the user may not read the journal, so changes by hand are not named, and only --overwrite replaces a flag: grant read permission for the journal of ${project}`,
     );
-  const isProtected = protectManual === true || (wait === true && overwrite !== true);
+  const isProtected = overwrite !== true;
   for (const change of preview.manualChanges ?? []) cli.terminal.warn(manualChangeWarning(change, isProtected));
   const isHarmless = preview.differences.every(({ action }) => action === 'add');
   const creation = isHarmless ? await creationOf(project, cli) : {};
@@ -63,7 +63,7 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
     cli.terminal.say(plan);
     throw new Failure(
       'conflict',
-      `nothing was written, because the import would replace ${count(preview.manualChanges.length, 'change')} made by hand: copy the stored flags into the file, or ${protectManual ? 'import it without --protect-manual' : 'pass --overwrite'}`,
+      `nothing was written, because the import would replace ${count(preview.manualChanges.length, 'change')} made by hand: copy the stored flags into the file, or pass --overwrite`,
     );
   }
   if (isHarmless ? cli.isDryRun(plan, { ...preview, ...creation }) : !(await cli.confirm('Import it?', plan, preview))) return;

@@ -262,7 +262,8 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   }
 
   /**
-   * Writes the flags and evaluators of a file of flagd in one transaction, or previews that. Revives no flag.
+   * Writes the flags and evaluators of a file of flagd in one transaction, or previews that. Revives no flag, and replaces a change
+   * by hand only with `overwrite`.
    *
    * @param file - parsed content, or JSON or YAML as text or bytes
    * @throws ConclaveError `invalid-argument` if the file cannot be read, `invalid-value` with all invalid flags, `conflict`,

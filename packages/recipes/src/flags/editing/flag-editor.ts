@@ -5,7 +5,7 @@ import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { valueChange } from '../../core/journal/edit-summary.ts';
 import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } from '../../core/journal/history.ts';
-import { type Authorship, authorshipRules } from '../../core/journal/journal.ts';
+import { type Authorship, authorshipRules, journalRoot } from '../../core/journal/journal.ts';
 import { adopt, type ManualChange, manualChanges } from '../../core/journal/manual-changes.ts';
 import { assertKeptAsJson, isTooDeep, parseJson } from '../../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../../core/key-store.ts';
@@ -18,7 +18,7 @@ import { type FlagLayout, flagsRoot, placeOf } from '../layout.ts';
 import { audienceOf, withPlainValue } from './audience.ts';
 import { sentenceOf, summarizeFlagEdit } from './change-summary.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
-import { type FlagContent, fromKilled, type ParsedFlagFile } from './flag-file.ts';
+import { type FlagContent, fromKilled, type ParsedFlagFile, slipReason, slipsIn } from './flag-file.ts';
 import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
 import { isRollout, keepingBucketsOf, withPercent } from './rollout.ts';
 import { expanded, isPlain } from './short-form.ts';
@@ -31,12 +31,14 @@ export interface FlagEditOptions {
 export interface FlagImportOptions {
   /** Validates and compares the file, and writes nothing. Default: false. */
   readonly preview?: boolean | undefined;
-  /** Also removes the flags and evaluators that the file does not have. Default: false. */
+  /** Also removes the flags and evaluators that the file does not have, unless one has only lost its indentation. Default: false. */
   readonly prune?: boolean | undefined;
   /**
-   * Rejects with `conflict` instead of replacing a change that no import has made or adopted. It needs read and write permission for the
-   * journal. A preview only lists such changes. Default: false.
+   * Also replaces changes that no import has made or adopted. Without it, the import needs read permission for the journal, and rejects
+   * with `conflict` at such a change. A preview only lists them. Default: false.
    */
+  readonly overwrite?: boolean | undefined;
+  /** Writes nothing if the journal refuses the entry, without which the next import takes this one for a change by hand. Default: false. */
   readonly protectManual?: boolean | undefined;
   /** Rejects with `conflict` if the project was changed after this revision, such as that of a preview. Default: no check. */
   readonly ifRevision?: RevisionLike | undefined;
@@ -106,6 +108,7 @@ export const importRules: Rules<Authorship & FlagImportOptions> = {
   ...editRules,
   preview: aBoolean,
   prune: aBoolean,
+  overwrite: aBoolean,
   protectManual: aBoolean,
 };
 
@@ -260,11 +263,14 @@ export class FlagEditor {
     return await this.#change({ action: 'roll back', only: ['flag', name], plan }, options);
   }
 
-  async import({ contentOver }: ParsedFlagFile, options: Options & FlagImportOptions): Promise<FlagImport> {
+  /** @param options - with `force`, prunes a flag whose name has slipped */
+  async import(file: ParsedFlagFile, options: Options & FlagImportOptions & { readonly force?: boolean | undefined }): Promise<FlagImport> {
     const { client, layout, store, isFixed } = this.#init;
-    const { prune = false, protectManual = false } = options;
+    const { prune = false, overwrite = false, protectManual = false } = options;
+    if (overwrite && protectManual) throw invalidArgument('pass the option overwrite or the option protectManual, not both');
     const compare = (now: Snapshot) => {
-      const content = contentOver((name) => Object(parsed(now, layout.keyOf('flag', name))));
+      const content = file.contentOver((name) => Object(parsed(now, layout.keyOf('flag', name))));
+      if (prune && options.force !== true) this.#assertNoSlips(now, file, content);
       const differences = this.#differences(now, content, prune);
       const writes: Writes = new Map(
         differences.map(({ kind, name, action, value }) =>
@@ -288,7 +294,7 @@ export class FlagEditor {
     let last!: ReturnType<typeof compare>;
     const plan = async (now: Snapshot): Promise<Writes> => {
       last = compare(now);
-      if (protectManual) assertNoManualChanges(await this.#manualChanges(now, last.writes, options));
+      if (!overwrite) await this.#assertNoManualChanges(now, last.writes, options);
       return last.writes;
     };
     const revision = await this.#change({ action: 'import', needsEntry: protectManual, plan }, options);
@@ -451,6 +457,36 @@ export class FlagEditor {
     }
   }
 
+  #assertNoSlips({ keys }: Snapshot, file: ParsedFlagFile, content: FlagContent): void {
+    const { home } = this.#init.layout;
+    const start = `${home}flag/`;
+    const stored = new Map([...keys].flatMap(([key, { value }]) => (key.startsWith(start) ? [[key.slice(start.length), value]] : [])));
+    const names = slipsIn(file, stored).filter((name) => !content.flag.has(name));
+    if (names.length === 0) return;
+    const message = `nothing was written: ${names.slice(0, faultsMax).join(', ')}: ${slipReason}. To delete the flag, remove it by hand`;
+    throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied', details: { key: home } });
+  }
+
+  async #assertNoManualChanges(now: Snapshot, writes: Writes, options: RequestOptions): Promise<void> {
+    const { layout } = this.#init;
+    const changes = await this.#manualChanges(now, writes, options).catch((cause: unknown) => {
+      if (!isConclaveError(cause, 'permission-denied')) throw cause;
+      // A flag without a record of changes was not removed by hand.
+      const isNew = (key: string): boolean => {
+        const [kind, name = ''] = layout.parse(key) ?? [];
+        return !now.keys.has(key) && !now.keys.has(layout.changesKeyOf(kind === 'evaluator' ? kind : 'flag', name));
+      };
+      if ([...writes.keys()].every(isNew)) return [];
+      const message = `nothing was written, because the import cannot look for changes by hand: grant the user read and write permission for ${journalRoot}${layout.scope}/, or pass the option overwrite to replace them`;
+      throw new ConclaveError({ code: 'permission-denied', message, outcome: 'not-applied', cause });
+    });
+    if (changes.length === 0) return;
+    const names = changes.slice(0, faultsMax).map(({ name }) => name);
+    const more = changes.length > faultsMax ? ` and ${changes.length - faultsMax} more` : '';
+    const message = `nothing was written, because the last change of ${names.join(', ')}${more} was no import: copy the stored definitions into the file, or pass the option overwrite to replace them`;
+    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  }
+
   async #manualChanges(now: Snapshot, writes: Writes, options: RequestOptions): Promise<ManualFlagChange[]> {
     const { client, layout, isFixed } = this.#init;
     if (isFixed || writes.size === 0) return [];
@@ -488,14 +524,6 @@ export class FlagEditor {
       return withAudiences(difference, wasKilled, wasKilled || killed.has(difference.name));
     });
   }
-}
-
-function assertNoManualChanges(changes: readonly ManualFlagChange[]): void {
-  if (changes.length === 0) return;
-  const names = changes.slice(0, faultsMax).map(({ name }) => name);
-  const more = changes.length > faultsMax ? ` and ${changes.length - faultsMax} more` : '';
-  const message = `nothing was written, because the last change of ${names.join(', ')}${more} was no import: copy the stored definitions into the file, or import it without the option protectManual (with the option wait, pass the option overwrite)`;
-  throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
 }
 
 /** Parses all flags and evaluators. Leaves out invalid JSON, which the compiler reports. */

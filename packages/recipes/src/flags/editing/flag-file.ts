@@ -34,7 +34,7 @@ const fileBytesMax = 4 * 1_024 * 1_024;
 interface Strays {
   /** Fields that an import ignores, at the top of the file or in a definition. */
   readonly ignored: readonly string[];
-  /** Names of variants, metadata and attributes. */
+  /** Names of variants, metadata, attributes and evaluators. */
   readonly nested: readonly string[];
 }
 
@@ -79,11 +79,11 @@ export async function readFlagFile(given: FlagFile<FlagDefinition | ShortFlag> |
     flag: new Map([...flag].map(([name, entry]) => [name, withMetadata(expanded(name, entry, storedFlag(name)))])),
     evaluator,
   });
-  return { text, undeclared, strays: straysIn(flag, others, metadata), contentOver };
+  return { text, undeclared, strays: straysIn(flag, others, [metadata, $evaluators]), contentOver };
 }
 
 /** Leaves out the names of the file's flags, unless the top of the file gives one of them another value of its type. */
-function straysIn(flags: ReadonlyMap<string, unknown>, top: Readonly<Record<string, unknown>>, metadata: unknown): Strays {
+function straysIn(flags: ReadonlyMap<string, unknown>, top: Readonly<Record<string, unknown>>, shared: readonly unknown[]): Strays {
   const entries = [...flags.values()].filter(isObject);
   const namesIn = (parts: readonly unknown[]): string[] =>
     [...new Set(parts.filter(isObject).flatMap(Object.keys))].filter((name) => !flags.has(name));
@@ -93,8 +93,20 @@ function straysIn(flags: ReadonlyMap<string, unknown>, top: Readonly<Record<stri
   const contradicts = ([name, value]: [string, unknown]): boolean =>
     isPlain(value) && typeof value === typeof flags.get(name) && value !== flags.get(name);
   const contradicted = Object.entries(beside).filter(contradicts);
-  const nested = entries.flatMap((entry) => [entry['variants'], entry['metadata'], Object(entry['rollout']).when].flat());
-  return { ignored: [...namesIn([beside]), ...contradicted.map(([name]) => name), ...unknown], nested: namesIn([metadata, ...nested]) };
+  const nested = entries.flatMap((entry) => {
+    const { when, values } = Object(entry['rollout']);
+    return [entry['variants'], entry['metadata'], entry['targeting'], when, values].flat();
+  });
+  return { ignored: [...namesIn([beside]), ...contradicted.map(([name]) => name), ...unknown], nested: namesIn([...shared, ...nested]) };
+}
+
+export const slipReason = 'it is named like a flag, but is not directly below "flags": correct its indentation, or give it another name';
+
+/** Returns the stored flags that the file has in the wrong place. @param stored - texts of the flags by name */
+export function slipsIn({ strays: { ignored, nested } }: ParsedFlagFile, stored: ReadonlyMap<string, string>): string[] {
+  // A variant or an attribute may have the name of a flag. It is a slip only if the name appears there just as the flag disappears.
+  const isNew = (name: string): boolean => ![...stored.values()].some((text) => text.includes(JSON.stringify(name)));
+  return [...new Set([...ignored.filter((name) => stored.has(name)), ...nested.filter((name) => stored.has(name) && isNew(name))])];
 }
 
 /** Returns a killed flag for a file. Every reader finds it disabled, and an import restores its state and its kill switch. */

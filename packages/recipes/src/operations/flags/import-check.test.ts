@@ -198,3 +198,31 @@ test('a file with a killed flag does not undo a revive, also after an earlier in
   await c.run(ops.flags.revive('shop', 'payments'));
   await expect(load(killed)).rejects.toMatchObject({ code: 'conflict' });
 });
+
+test('an import without wait protects a change by hand too, in the operations and in the recipe', async () => {
+  const { c, load } = await setUp();
+  const shop = await c.run(flags(await c.client(), 'shop'));
+  await load('flags: { payments: true }', { wait: false });
+  await c.run(shop.set('payments', false));
+  await expect(load('flags: { payments: true }', { wait: false })).rejects.toThrow('pass the option overwrite');
+  await expect(c.run(shop.import('flags: { payments: true }'))).rejects.toMatchObject({ code: 'conflict' });
+  await c.run(shop.import('flags: { payments: true }', { overwrite: true }));
+  await load('flags: { payments: false }', { wait: false });
+});
+
+test.for([
+  'flags:\n  size: 2\nchat: false',
+  `flags:\n  ${full}\n    metadata:\n      chat: false`,
+  'flags:\n  size:\n    rollout:\n      values: { on: 2, off: 1 }\n      when:\n        chat: false',
+])('no import prunes the undeclared flag that has slipped in %j, and one that prunes nothing accepts a namesake', async (text) => {
+  const { c, load, declare, names } = await setUp();
+  await declare('cart', { size: 1 });
+  await load('flags: { chat: false, size: 1 }', { wait: false });
+  const shop = await c.run(flags(await c.client(), 'shop'));
+  const message = 'chat: it is named like a flag';
+  for (const wait of [true, false]) await expect(load(text, { wait, prune: true })).rejects.toThrow(message);
+  await expect(c.run(shop.import(text, { prune: true }))).rejects.toThrow(message);
+  await expect(load(`undeclared: [chat]\n${text}`, { allowNew: true })).rejects.toThrow(message);
+  await load(text);
+  expect(await names()).toEqual(['chat', 'size']);
+});

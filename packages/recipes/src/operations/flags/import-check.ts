@@ -6,7 +6,7 @@ import { invalidArgument } from '../../core/errors.ts';
 import { aBoolean, type Rules, rule } from '../../core/options.ts';
 import { typeOfFlag } from '../../flags/definition/declaration.ts';
 import type { FlagImport, FlagImportOptions } from '../../flags/editing/flag-editor.ts';
-import type { ParsedFlagFile } from '../../flags/editing/flag-file.ts';
+import { type ParsedFlagFile, slipReason, slipsIn } from '../../flags/editing/flag-file.ts';
 import { FlagLayout } from '../../flags/layout.ts';
 import { reportsIn, type Use } from '../../flags/report.ts';
 import { entriesIn, type FileEntry } from './file-entries.ts';
@@ -15,14 +15,12 @@ import { entriesIn, type FileEntry } from './file-entries.ts';
 export interface FlagFileOptions extends FlagImportOptions {
   /**
    * Checks every flag of the file against the declarations that applications have reported, and waits up to 5 s for late reports before it
-   * rejects with `invalid-value`. Implies `protectManual`. If nobody declares anything, warns and prunes nothing. Default: false.
+   * rejects with `invalid-value`. If nobody declares anything, warns and prunes nothing. Default: false.
    */
   readonly wait?: boolean | undefined;
   /** With `wait`, accepts names that no application declares, for code that is deployed next. Default: false. */
   readonly allowNew?: boolean | undefined;
-  /** With `wait`, replaces changes that no import has made. Default: false. */
-  readonly overwrite?: boolean | undefined;
-  /** With `wait`, goes ahead although the check fails. Default: false. */
+  /** Goes ahead although the check of `wait` fails, or a flag to prune seems to have lost its indentation. Default: false. */
   readonly force?: boolean | undefined;
   /** Name of the file in the messages of the check. Default: `the file`. */
   readonly fileName?: string | undefined;
@@ -39,7 +37,6 @@ export interface CheckedFlagImport extends FlagImport {
 export const checkRules: Rules<Omit<FlagFileOptions, keyof FlagImportOptions>> = {
   wait: aBoolean,
   allowNew: aBoolean,
-  overwrite: aBoolean,
   force: aBoolean,
   fileName: rule('a text', (value) => typeof value === 'string'),
 };
@@ -76,8 +73,7 @@ export class ImportCheck {
   #entries: Promise<ReadonlyMap<string, FileEntry>> | undefined;
 
   constructor(client: Namespace, { project, file }: { project: string; file: ParsedFlagFile }, options: FlagFileOptions & RequestOptions) {
-    const { wait, preview, prune, allowNew, overwrite, protectManual } = options;
-    if (overwrite && protectManual) throw invalidArgument('pass the option overwrite or the option protectManual, not both');
+    const { wait, preview, prune, allowNew } = options;
     if (wait && prune && allowNew && !preview)
       throw invalidArgument(
         'an import that waits prunes only if every name is declared: import with the option allowNew, deploy, and then prune without it',
@@ -94,12 +90,22 @@ export class ImportCheck {
     const { wait, prune, allowNew, force } = this.#options;
     const warnings = await this.#sentences(await this.#bareWords());
     const stored = await this.#storedFlags();
-    if (wait !== true) return { warnings: [...warnings, ...(await this.#sentences(this.#misplaced(stored)))], mayPrune: true };
+    const slips = slipsIn(this.#file, stored);
+    const isRefused = (name: string): boolean => prune === true && !this.#flags.has(name);
+    const warnOfIgnored = async (names: readonly string[]): Promise<void> =>
+      void warnings.push(...(await this.#sentences(names.filter((name) => this.#file.strays.ignored.includes(name)).map(misplaced))));
+    if (wait !== true) {
+      if (slips.some(isRefused) && force !== true) throw await this.#refusal(slips.filter(isRefused).map(misplaced), false);
+      await warnOfIgnored(slips);
+      return { warnings, mayPrune: true };
+    }
     const exempt = exemptIn(this.#file);
     const declared = await this.#awaitReports(exempt);
     const isUnattended = this.#isUnattended(declared, exempt);
     const mismatches = isUnattended ? [] : this.#faults(declared, exempt);
-    const faults = [...this.#misplaced(stored, declared), ...mismatches];
+    const disturbed = this.#disturbed(slips, { stored, declared, exempt });
+    await warnOfIgnored(slips.filter((name) => !disturbed.includes(name)));
+    const faults = [...disturbed.map(misplaced), ...mismatches];
     if (faults.length > 0 && force !== true) throw await this.#refusal(faults, mismatches.length > 0);
     warnings.push(...(await this.#sentences(faults)).map((sentence) => `the check has failed: ${sentence}`));
     if (!isUnattended) return { warnings: [...warnings, ...(await this.#sentences(this.#doubts(declared, exempt)))], mayPrune: true };
@@ -113,7 +119,7 @@ export class ImportCheck {
   /** Returns the texts of the stored flags by name. Reads them only if the file has a name that could be one of them. */
   async #storedFlags(): Promise<ReadonlyMap<string, string>> {
     const { ignored, nested } = this.#file.strays;
-    if (ignored.length === 0 && (nested.length === 0 || this.#options.wait !== true)) return new Map();
+    if (ignored.length === 0 && nested.length === 0) return new Map();
     const { deadlineMs, signal } = this.#options;
     const start = `${new FlagLayout(this.#project).home}flag/`;
     const stored = new Map<string, string>();
@@ -121,16 +127,20 @@ export class ImportCheck {
     return stored;
   }
 
-  /** Returns the known flags that the file has in the wrong place. */
-  #misplaced(stored: ReadonlyMap<string, string>, declared: Declared = new Map()): Finding[] {
-    const { ignored, nested } = this.#file.strays;
-    // A variant or an attribute may have the name of a flag. It is a slip only if the name appears there just as a flag in use disappears.
-    const isMoved = (name: string): boolean =>
-      declared.has(name) && stored.has(name) && ![...stored.values()].some((text) => text.includes(JSON.stringify(name)));
-    const names = new Set([...ignored.filter((name) => stored.has(name) || declared.has(name)), ...nested.filter(isMoved)]);
-    const reason = (): string =>
-      'it is named like a flag, but is not directly below "flags": correct its indentation, or give it another name';
-    return [...names].map((name) => ({ name, reason, uses: [] }));
+  /**
+   * Returns the misplaced flags that stop an import with `wait`. One that prunes nothing may have a part of the flags, and namesakes of the
+   * others. But it must stop if the file is meant to have the flag: once the slip is stored, a later prune takes it for a namesake.
+   */
+  #disturbed(
+    slips: readonly string[],
+    { stored, declared, exempt }: { stored: ReadonlyMap<string, string>; declared: Declared; exempt: ReadonlySet<string> },
+  ): string[] {
+    const { prune, allowNew } = this.#options;
+    const others = [...stored.keys()].filter((name) => !slips.includes(name));
+    const isWhole = allowNew === true || (others.length > 0 && others.every((name) => this.#flags.has(name)));
+    const isMeant = (name: string): boolean => this.#flags.has(name) || exempt.has(name) || (isWhole && declared.has(name));
+    const unstored = this.#file.strays.ignored.filter((name) => declared.has(name) && !stored.has(name));
+    return [...slips.filter((name) => prune === true || isMeant(name)), ...unstored];
   }
 
   /** Reads the reports, again and again while they would stop the import or its pruning. */
@@ -232,6 +242,10 @@ export class ImportCheck {
     this.#entries ??= entriesIn(this.#file.text ?? '');
     return this.#entries;
   }
+}
+
+function misplaced(name: string): Finding {
+  return { name, reason: () => slipReason, uses: [] };
 }
 
 /** Returns the names that the file exempts from being declared. */

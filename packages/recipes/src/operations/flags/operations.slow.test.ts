@@ -76,7 +76,7 @@ onEveryTarget('operations on flags', (target) => {
       'remove old',
     ]);
     expect((await ops.flags.list()).flags).toHaveLength(2);
-    const done = await ops.flags.import('shop', yaml, { prune: true, ifRevision: preview.revision });
+    const done = await ops.flags.import('shop', yaml, { overwrite: true, prune: true, ifRevision: preview.revision });
     expect(done.differences).toEqual(preview.differences);
     expect((await ops.flags.list()).flags).toMatchObject([
       { revision: done.revision, definition: { metadata: { team: 'shop' } } },
@@ -90,7 +90,7 @@ onEveryTarget('operations on flags', (target) => {
     expect((await ops.flags.import('shop', JSON.stringify(file, undefined, '\t'), { prune: true })).differences).toEqual([]);
     await expect(ops.flags.export('shopp')).rejects.toThrow('did you mean "shop"');
     await ops.changes.undo(killed.revision);
-    const restored = await ops.flags.import('shop', file);
+    const restored = await ops.flags.import('shop', file, { overwrite: true });
     expect(restored.differences).toMatchObject([{ name: 'color', action: 'kill' }]);
     await ops.flags.revive('shop', 'color');
     expect((await ops.flags.list()).flags[0]?.state).toBe('enabled');
@@ -156,7 +156,7 @@ onEveryTarget('operations on flags', (target) => {
 
     const { file, problems } = await ops.flags.export('shop');
     expect([Object.keys(file.flags), problems.length]).toEqual([['a'], 2]);
-    await shop.import(JSON.stringify(file).replace('"cbor"', '"text"'));
+    await shop.import(JSON.stringify(file).replace('"cbor"', '"text"'), { overwrite: true });
     await shop.revive('a');
     expect(shop.boolean('a', false)).toBe(true);
   });

@@ -211,7 +211,7 @@ export class FlagOperations {
     return { ...exported, file, yaml: await toYaml(file) };
   }
 
-  /** Writes the flags and evaluators of a file of flagd in one transaction, or previews that. */
+  /** Writes the flags and evaluators of a file of flagd in one transaction, or previews that. See `Flags.import`. */
   async import(
     project: string,
     file: FlagFile<FlagDefinition | ShortFlag> | string | Uint8Array,
