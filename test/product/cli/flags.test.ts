@@ -108,7 +108,7 @@ test('an import warns if it removes a declared flag or changes its type, and not
   await using client = await connect(url(), { identity: { application: 'cart' } });
   await flags(client, 'shop', { defaults: { dark: true, size: 20 }, report: true });
   await expect.poll(async () => (await run('flags list shop')).stdout, { timeout: 60_000 }).toContain('cart');
-  const { stderr } = await run('flags import shop - --prune --dry-run', 'flags: { dark: off }');
+  const { stderr } = await run('flags import shop - --prune --dry-run', 'flags: { dark: { rollout: { values: { on: a, off: b } } } }');
   expect(stderr).toContain('dark is declared by cart, and the import changes its type from boolean to string');
   expect(stderr).toContain('size is declared by cart, and the import removes it');
   expect((await run('flags import shop - --prune --dry-run', 'flags: { dark: false, size: 5 }')).stderr).not.toContain('warning');
@@ -124,7 +124,7 @@ test('a dry run and an export name a killed flag', async () => {
 const definitionOf = async (name: string): Promise<unknown> =>
   JSON.parse((await run(`flags show shop ${name} --json`)).stdout).flags[0].definition;
 
-test.each(['30', '-5', '-0.5', '0.50', '1e3', '007', '0x1f', 'true', 'False', 'on', 'blue', '1.2.3', '"30"', '"true"', '""'])(
+test.each(['30', '-5', '-0.5', '0.50', '1e3', '007', '0x1f', 'true', 'False', '"on"', 'blue', '1.2.3', '"30"', '"true"', '""'])(
   'set reads the value %s as a file does',
   async (value) => {
     await run('flags import shop -', `flags:\n  imported: ${value}`);
@@ -138,6 +138,7 @@ test.each([
   ['dark 1 --yes', 'pass true or false'],
   ['color 30 --yes', `'"30"'`],
   ['size 30 --percent 5', 'not both'],
+  ['fresh off', 'pass true or false'],
   ['color ', 'it is empty'],
   ['color null', 'not a boolean, a number or a text'],
   ['color {"a":1}', '--file'],

@@ -223,7 +223,7 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   // That application is retired, and its report must not keep the name from getting another type.
   await web.close();
   defaults = { ...earlierDefaults, banner: false };
-  edit(flagsFile, 'Sale ends soon', 'true');
+  edit(flagsFile, 'Sale ends soon', '{ rollout: { percent: 100 } }');
   const [, deletion] = /if web is retired, run "([^"]+)"/.exec(await shell.run(ofFlags, 2)) ?? [];
   await shell.run(`${deletion} --yes`);
   await shell.run(ofFlags);

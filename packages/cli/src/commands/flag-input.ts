@@ -46,6 +46,7 @@ export function parsePlainFlag(text: string): PlainFlag {
   // An unset variable in a script must not empty a flag.
   if (text === '') throw new Error(`it is empty: pass '""' for an empty text`);
   if (/^(true|True|TRUE|false|False|FALSE)$/.test(text)) return text.toLowerCase() === 'true';
+  if (/^(on|off|yes|no)$/i.test(text)) throw new Error(`it looks like a boolean: pass true or false, or, ${quoting}`);
   if (/^([-+]?(\.\d+|\d+(\.\d*)?)([eE][-+]?\d+)?|0x[\da-fA-F]+|0o[0-7]+)$/.test(text)) {
     const number = Number(text);
     if (!Number.isFinite(number) || (/^[-+]?\d+$|^0[xo]/.test(text) && !Number.isSafeInteger(number)))

@@ -186,10 +186,10 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   /**
    * Validates a flag and writes it. `undefined` removes it. Resolves with the revision, once the flag is in use. A killed flag
    * stays killed. A boolean, number or text is the value for everyone, as in a file: it replaces the variants, rules and metadata,
-   * and keeps the description.
+   * and keeps the description. Only a whole definition can change the type of a flag.
    *
-   * @throws ConclaveError `invalid-value` for a flag that is invalid, names an unknown variant, or refers to a missing evaluator;
-   * `conflict`, `unavailable`, `deadline-exceeded`, …
+   * @throws ConclaveError `invalid-value` for a flag that is invalid, names an unknown variant, or refers to a missing evaluator, and for
+   * a plain value of another type; `conflict`, `unavailable`, `deadline-exceeded`, …
    * @example
    * ```ts
    * const shop = await flags(client, 'shop');

@@ -10,7 +10,7 @@ import { adopt, type ManualChange, manualChanges } from '../../core/journal/manu
 import { assertKeptAsJson, isTooDeep, parseJson } from '../../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../../core/options.ts';
-import { type PlainFlag, typeOfFlag } from '../definition/declaration.ts';
+import type { PlainFlag } from '../definition/declaration.ts';
 import { fromStored, toStored } from '../definition/description.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagCompiler } from '../evaluation/flag-compiler.ts';
@@ -18,7 +18,7 @@ import { type FlagLayout, flagsRoot, placeOf } from '../layout.ts';
 import { audienceOf, withPlainValue } from './audience.ts';
 import { sentenceOf, summarizeFlagEdit } from './change-summary.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
-import { type FlagContent, fromKilled, type ParsedFlagFile, slipReason, slipsIn } from './flag-file.ts';
+import { assertNoBareWords, type FlagContent, fromKilled, type ParsedFlagFile, slipReason, slipsIn } from './flag-file.ts';
 import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
 import { isRollout, keepingBucketsOf, withPercent } from './rollout.ts';
 import { expanded, isPlain } from './short-form.ts';
@@ -101,6 +101,13 @@ export interface FlagEditorInit extends FlagStore {
   readonly compiler: FlagCompiler;
 }
 
+/** Options of an import that only the operations pass. */
+interface OperatorOptions {
+  /** Prunes a flag whose name has slipped. */
+  readonly force?: boolean | undefined;
+  readonly fileName?: string | undefined;
+}
+
 type Options = Authorship & RequestOptions & FlagEditOptions;
 
 export const editRules: Rules<Authorship & FlagEditOptions> = { ...authorshipRules, ifRevision: aRevision };
@@ -152,22 +159,8 @@ export class FlagEditor {
   setter(name: string, flag: FlagDefinition | PlainFlag | undefined): (options: Options) => Promise<bigint> {
     const key = this.#init.layout.keyOf('flag', name);
     const textAfter = this.writerOf(name, flag);
-    return async (options) => {
-      let types: readonly (string | undefined)[] = [];
-      const plan = (now: Snapshot): Writes => {
-        const old = now.keys.get(key)?.value;
-        const text = textAfter(old);
-        types = [old, text].map((one) => typeOfFlag(tryParse(one)));
-        return new Map([[key, text]]);
-      };
-      const revision = await this.#change({ action: flag === undefined ? 'remove' : 'set', only: ['flag', name], plan }, options);
-      const [before, after] = types;
-      if (before !== undefined && after !== undefined && before !== after) {
-        const message = `the flag ${name} has changed its type from ${before} to ${after}, so code that expects the old type gets its default value: if that was not meant, roll the flag back`;
-        this.#init.client.runtime.log.warn({ code: 'CONCLAVE_FLAG_TYPE_CHANGED', flag: name }, message);
-      }
-      return revision;
-    };
+    const plan = (now: Snapshot): Writes => new Map([[key, textAfter(now.keys.get(key)?.value)]]);
+    return (options) => this.#change({ action: flag === undefined ? 'remove' : 'set', only: ['flag', name], plan }, options);
   }
 
   async remove(name: string, options: Options): Promise<bigint> {
@@ -263,11 +256,11 @@ export class FlagEditor {
     return await this.#change({ action: 'roll back', only: ['flag', name], plan }, options);
   }
 
-  /** @param options - with `force`, prunes a flag whose name has slipped */
-  async import(file: ParsedFlagFile, options: Options & FlagImportOptions & { readonly force?: boolean | undefined }): Promise<FlagImport> {
+  async import(file: ParsedFlagFile, options: Options & FlagImportOptions & OperatorOptions): Promise<FlagImport> {
     const { client, layout, store, isFixed } = this.#init;
     const { prune = false, overwrite = false, protectManual = false } = options;
     if (overwrite && protectManual) throw invalidArgument('pass the option overwrite or the option protectManual, not both');
+    await assertNoBareWords(file, options.fileName);
     const compare = (now: Snapshot) => {
       const content = file.contentOver((name) => Object(parsed(now, layout.keyOf('flag', name))));
       if (prune && options.force !== true) this.#assertNoSlips(now, file, content);

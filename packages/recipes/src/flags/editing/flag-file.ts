@@ -1,12 +1,13 @@
 import { isUint8Array } from 'node:util/types';
-import { isConclaveError, type JsonValue } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type JsonValue } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { contentOf, type DataFile, onlyDocument, parseJsonFile, parseYamlFile } from '../../core/files/data-file.ts';
 import { repeatedNames } from '../../core/files/json-fault.ts';
 import { faultAt, textOfFile } from '../../core/files/text-file.ts';
 import { isObject, withoutMark } from '../../core/json-text.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
-import { expanded, isPlain, type ShortFlag, shortened } from './short-form.ts';
+import { entriesIn } from './file-entries.ts';
+import { booleanMeantBy, expanded, isPlain, type ShortFlag, shortened } from './short-form.ts';
 
 /** Content of a file of [flagd](https://flagd.dev/reference/flag-definitions/). An import also takes flags in a {@link ShortFlag} form. */
 export interface FlagFile<Flag = FlagDefinition> {
@@ -98,6 +99,22 @@ function straysIn(flags: ReadonlyMap<string, unknown>, top: Readonly<Record<stri
     return [entry['variants'], entry['metadata'], entry['targeting'], when, values].flat();
   });
   return { ignored: [...namesIn([beside]), ...contradicted.map(([name]) => name), ...unknown], nested: namesIn([...shared, ...nested]) };
+}
+
+/** Refuses a plain value such as `off` without quotes, which is a text here and a boolean elsewhere. @throws ConclaveError `invalid-value` */
+export async function assertNoBareWords({ text, contentOver }: ParsedFlagFile, fileName = 'the file'): Promise<void> {
+  const suspects = [...contentOver(() => Object()).flag].filter(([, flag]) => booleanMeantBy(flag) !== undefined);
+  if (text === undefined || suspects.length === 0) return;
+  const entries = await entriesIn(text);
+  const faults = suspects
+    .filter(([name]) => entries.get(name)?.isUnquoted)
+    .map(
+      ([name, flag]) =>
+        `${fileName}, line ${entries.get(name)?.line}: ${name}: write ${booleanMeantBy(flag)} for a boolean, or put the text in quotes`,
+    );
+  if (faults.length === 0) return;
+  const message = `nothing was written: ${faults.slice(0, 10).join('; ')}`;
+  throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied' });
 }
 
 export const slipReason = 'it is named like a flag, but is not directly below "flags": correct its indentation, or give it another name';

@@ -91,7 +91,7 @@ test.each([
 });
 
 test.each([true, false, 30, -0.5, 0, '', '30', 'true'])('set stores %j as a file does, and keeps the description', async (value) => {
-  const fixed = { dark: { description: 'At night', ...rollout({ percent: 10 }) } };
+  const fixed = { dark: { description: 'At night', ...rollout({ percent: 10, values: { on: value, off: value } }) } };
   await using shop = await flags(undefined, 'shop', { fixed });
   await using imported = await flags(undefined, 'shop', { fixed });
   await shop.set('dark', value);
@@ -131,18 +131,15 @@ test('a preview and the summaries of an import use the value of a plain flag', a
   ]);
 });
 
-test.for([
-  { value: 'false', codes: ['CONCLAVE_FLAG_TYPE_CHANGED'] },
-  { value: 50, codes: ['CONCLAVE_FLAG_TYPE_CHANGED'] },
-  { value: false, codes: [] },
-])('replacing a rollout with $value causes the warnings $codes', async ({ value, codes }) => {
-  await using c = await cluster({ size: 1 });
-  const seen: unknown[] = [];
-  const log = { debug() {}, info() {}, warn: ({ code }: { code?: string }) => void seen.push(code), error() {} };
-  const shop = await c.run(flags(await c.client({ log }), 'shop'));
-  await c.run(shop.set('dark', rollout({ percent: 10 })));
-  await c.run(shop.set('dark', value));
-  expect(seen).toEqual(codes);
+test.for(['false', 50])('the plain value %j cannot change the type of a flag, but a whole definition can', async (value) => {
+  await using shop = await flags(undefined, 'shop', { fixed: { dark: rollout({ percent: 10 }) } });
+  await expect(shop.set('dark', value)).rejects.toThrow('has the type boolean');
+  for (const dark of [value, { value }]) await expect(shop.import({ flags: { dark } })).rejects.toThrow('has the type boolean');
+  await shop.set('dark', { state: 'ENABLED', variants: { one: value }, defaultVariant: 'one' });
+  expect(shop.list({})).toMatchObject([{ evaluation: { value } }]);
+  await shop.rollBack('dark');
+  await shop.set('dark', false);
+  expect(shop.boolean('dark', true)).toBe(false);
 });
 
 test('a plain flag of a file can have a description, but for `fixed` that shape is an object', async () => {

@@ -1,8 +1,9 @@
 /** Converts between the short forms of a flags file and definitions of flagd. */
 import { isDeepStrictEqual } from 'node:util';
-import { isConclaveError, type JsonValue } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type JsonValue } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { isObject } from '../../core/json-text.ts';
+import { typeOfFlag } from '../definition/declaration.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { conditionsOf, type FlagRuleCondition, operationOf, rulesOf, splitIn } from './flag-rules.ts';
 import { type FlagCondition, keepingBucketsOf, type RolloutOptions, rollout } from './rollout.ts';
@@ -25,10 +26,14 @@ export type ShortFlag =
   | { readonly value: boolean | number | string; readonly description?: string | undefined }
   | { readonly rollout: RolloutOptions; readonly description?: string | undefined };
 
+/** Older versions of YAML, and settings with a schema, read these words as booleans. */
+const booleanWords = new Map(Object.entries({ on: true, yes: true, off: false, no: false }));
+
 /** Returns the definition that an entry of a file stands for. Any other entry stays as it is, for the validation. */
 export function expanded(name: string, given: unknown, old: FlagDefinition): unknown {
   const description = typeof old.description === 'string' ? old.description : undefined;
   const described = (flag: FlagDefinition): FlagDefinition => (description === undefined ? flag : { description, ...flag });
+  if (isPlain(given)) assertSameType(name, given, old);
   // With both variants, the flag can get a percentage later.
   if (typeof given === 'boolean')
     return described({ state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: given ? 'on' : 'off' });
@@ -59,6 +64,21 @@ export function expanded(name: string, given: unknown, old: FlagDefinition): unk
       ? invalidArgument(`"rollout" of the flag ${name} is invalid: ${error.message}`)
       : error;
   }
+}
+
+/** Refuses a value that the callers of the flag would ignore in favour of their defaults. */
+function assertSameType(name: string, value: unknown, old: FlagDefinition): void {
+  const type = typeOfFlag(old);
+  // An invalid flag may have variants of several types.
+  if (type === undefined || Object.values(old.variants).some((variant) => typeof variant === typeof value)) return;
+  const message = `nothing was written: the flag ${name} has the type ${type}, and the value has the type ${typeof value}. Correct the value, or write a whole definition with state and variants to change the type`;
+  throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied' });
+}
+
+/** Returns the boolean that the plain value of a flag looks like, such as false for `off`. */
+export function booleanMeantBy(flag: unknown): boolean | undefined {
+  const value: unknown = Object(Object(flag).variants).fixed;
+  return typeof value === 'string' ? booleanWords.get(value.toLowerCase()) : undefined;
 }
 
 /** Returns the short form that gives exactly this definition in an empty project, or else the definition. */

@@ -92,9 +92,11 @@ test.for([
   ['{"flags": {"a": "off"}}', 0],
   ['flags: { a: { state: ENABLED, variants: { on: true, off: false }, defaultVariant: off, targeting: { if: [true, on, off] } } }', 0],
   ['flags: { a: { state: ENABLED, variants: { fixed: off }, defaultVariant: fixed } }', 0],
-] as const)('without wait, %s causes %i warnings', async ([text, count]) => {
+] as const)('without wait, %s has %i unquoted words that are refused', async ([text, count]) => {
   const { load } = await setUp();
-  expect((await load(text, { wait: false })).warnings ?? []).toHaveLength(count);
+  const refusal = await load(text, { wait: false }).then(() => '', String);
+  expect(refusal.match(/put the text in quotes/g) ?? []).toHaveLength(count);
+  expect(refusal === '').toBe(count === 0);
 });
 
 test.for([
@@ -105,10 +107,10 @@ test.for([
   await expect((await setUp()).load(text, options)).rejects.toThrow(message);
 });
 
-test('warns of an unquoted `off` beside a description', async () => {
+test('refuses an unquoted `off` beside a description', async () => {
   const { load } = await setUp();
-  const { warnings } = await load('flags:\n  a: { value: off, description: A }\n  b: { value: "off" }', { wait: false });
-  expect(warnings).toEqual([expect.stringContaining('line 2: a: the value is read as a text')]);
+  const loading = load('flags:\n  a: { value: off, description: A }\n  b: { value: "off" }', { wait: false });
+  await expect(loading).rejects.toThrow(/f.yaml, line 2: a: write false for a boolean, or put the text in quotes$/);
 });
 
 test.for(['rollout: { percent: 10 }', 'value: true'])('an empty description beside "%s" clears the stored one', async (form) => {

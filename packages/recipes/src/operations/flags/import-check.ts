@@ -5,11 +5,12 @@ import { namePart } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import { aBoolean, type Rules, rule } from '../../core/options.ts';
 import { typeOfFlag } from '../../flags/definition/declaration.ts';
+import { entriesIn, type FileEntry } from '../../flags/editing/file-entries.ts';
 import type { FlagImport, FlagImportOptions } from '../../flags/editing/flag-editor.ts';
 import { type ParsedFlagFile, slipReason, slipsIn } from '../../flags/editing/flag-file.ts';
+import { booleanMeantBy } from '../../flags/editing/short-form.ts';
 import { FlagLayout } from '../../flags/layout.ts';
 import { reportsIn, type Use } from '../../flags/report.ts';
-import { entriesIn, type FileEntry } from './file-entries.ts';
 
 /** Options of an import by an operator or a pipeline. */
 export interface FlagFileOptions extends FlagImportOptions {
@@ -61,8 +62,6 @@ const namedMax = 10;
 const hintsMax = 50;
 const lastReportWins =
   '. If the file is right, the cause may be that only the last report of an application counts: after a failed deploy, restart one process; if programs such as web and worker share a name, give each its own identity.application';
-/** Older versions of YAML, and settings with a schema, read these words as booleans. */
-const booleanWords = new Map(Object.entries({ on: true, yes: true, off: false, no: false }));
 
 export class ImportCheck {
   readonly #client: Namespace;
@@ -88,7 +87,7 @@ export class ImportCheck {
   /** @throws ConclaveError `invalid-value`, and `permission-denied` for the reports */
   async run(): Promise<{ readonly warnings: readonly string[]; readonly mayPrune: boolean }> {
     const { wait, prune, allowNew, force } = this.#options;
-    const warnings = await this.#sentences(await this.#bareWords());
+    const warnings: string[] = [];
     const stored = await this.#storedFlags();
     const slips = slipsIn(this.#file, stored);
     const isRefused = (name: string): boolean => prune === true && !this.#flags.has(name);
@@ -197,18 +196,6 @@ export class ImportCheck {
     });
   }
 
-  async #bareWords(): Promise<Finding[]> {
-    const suspects = [...this.#flags].filter(([, flag]) => booleanMeantBy(flag) !== undefined);
-    const entries = suspects.length === 0 ? undefined : await this.#readEntries();
-    return suspects
-      .filter(([name]) => entries?.get(name)?.isUnquoted === true)
-      .map(([name, flag]) => ({
-        name,
-        reason: () => `the value is read as a text: write ${booleanMeantBy(flag)} for a boolean, or put the text in quotes`,
-        uses: [],
-      }));
-  }
-
   /** @param hasMismatch - whether a report may be the cause, and not the file */
   async #refusal(faults: readonly Finding[], hasMismatch: boolean): Promise<ConclaveError> {
     const { reports } = new FlagLayout(this.#project);
@@ -273,10 +260,4 @@ function remedyFor(flag: unknown, uses: readonly Use[]): string {
     string: 'put the value in quotes',
   };
   return `${remedies[uses[0]?.type ?? ''] ?? 'correct the value'}, or give the new type a new name`;
-}
-
-/** Returns the boolean that the plain value of a flag looks like, such as false for `off`. */
-function booleanMeantBy(flag: unknown): boolean | undefined {
-  const value: unknown = Object(Object(flag).variants).fixed;
-  return typeof value === 'string' ? booleanWords.get(value.toLowerCase()) : undefined;
 }
