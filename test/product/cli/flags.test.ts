@@ -322,3 +322,24 @@ test('lists show a plain value as text', async () => {
   expect(stdout).toContain(String.raw`always "$& \u001b[2J\u202e"`);
   expect((await run('flags show shop odd')).stdout).toContain(String.raw`"$& \u001b[2J\u202e" for everyone.`);
 });
+
+test('a rollout of 0.8.0 is no drift and no change by hand, and an import upgrades it', async () => {
+  const file = 'flags: { beta: { rollout: { when: { id: 42, roles: { not: guest }, teams: { contains: 7 } } } } }';
+  await run('flags import shop -', file);
+  const current = (await definitionOf('beta')) as { targeting: { if: unknown[] } };
+  const shown = async (): Promise<unknown> => [
+    (await run('flags export shop --short')).stdout,
+    JSON.parse((await run('flags show shop beta --json')).stdout).flags[0].audience,
+  ];
+  const before = await shown();
+  const and = [{ in: [{ var: 'id' }, [42]] }, { '!': [{ in: [{ var: 'roles' }, ['guest']] }] }, { in: [7, { var: ['teams', ''] }] }];
+  const old = JSON.stringify({ ...current, targeting: { if: current.targeting.if.with(0, { and }) } });
+  await run('flags set shop beta --file - --yes', old);
+  expect(await shown()).toEqual(before);
+  expect((await run('flags import shop - --dry-run --exit-code', file)).code).toBe(0);
+  expect((await run('flags import shop -', file)).stdout).toContain('Upgraded the rule of beta');
+  expect(await definitionOf('beta')).toEqual(current);
+  expect((await run('flags import shop -', `{"flags":{"beta":${old}}}`)).stdout).toContain('nothing was changed');
+  await run('flags set shop beta --file - --yes', old);
+  expect((await run('flags import shop - --yes', file.replace('42', '43'))).code).toBe(0);
+});

@@ -243,7 +243,8 @@ onEveryTarget('conclave', (target) => {
     expect([
       await gets('--for bob --with country=de --with user.age=7'),
       await gets('--for bob --with country=de --with user.age="7"'),
-    ]).toEqual([true, false]);
+      await gets('--for bob --with country=de --with user.age=007'),
+    ]).toEqual([true, true, false]);
     await output('flags kill shop dark');
     expect(await output('flags')).toMatch(/killed by ada +off for everyone; 100% within a rule once revived/);
     expect(await output('flags eval shop dark --for ada')).toMatch(/the caller's default .* killed by ada/);

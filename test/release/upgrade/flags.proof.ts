@@ -103,3 +103,20 @@ test.for(sampleOfCommitsSince('0.4.0'))('the operations of %s and of today read 
     expect(list.problems).toEqual([]);
   }
 });
+
+test('processes of 0.8.0 evaluate a rollout of today alike, and an import upgrades theirs', async ({ skip }) => {
+  const earlier =
+    (await loadRecipes<{ rollout: typeof rollout }>(versions['0.8.0'], "export { rollout } from '@conclave/recipes';")) ??
+    skip('the checkout lacks 0.8.0');
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  await using theirs = await earlier.flags(old, 'shop');
+  const options = { when: { id: 42, roles: { not: 'guest' } } };
+  await theirs.set('beta', earlier.rollout(options));
+  const imported = await operations(client).flags.import('shop', { flags: { beta: { rollout: options } } });
+  expect(imported).toMatchObject({ differences: [], upgrades: ['beta'] });
+  await eventually('the earlier release has the upgrade', () => theirs.boolean('beta', false, { id: '42', roles: ['staff'] }));
+  expect(theirs.boolean('beta', true, { id: 42, roles: ['guest'] })).toBe(false);
+  expect(theirs.state.issues).toEqual([]);
+});

@@ -42,6 +42,10 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
   // An application that starts after the preview must not cause deletions that nobody has seen.
   const options = { ...checks, prune: prune && !preview.isPruneSkipped, ifRevision: preview.revision, ...cli.change };
   const write = () => flags.import(project, content, options);
+  if (preview.differences.length === 0 && preview.upgrades !== undefined) {
+    const done = isDryRun ? { revision: '0' } : hidden(await write());
+    return cli.show({ ...preview, ...done }, [`${project} matches the file.`, upgradeLine(preview, isDryRun)]);
+  }
   if (preview.differences.length === 0) {
     if (!isDryRun) await adoptEqualValues(write(), cli);
     return cli.show({ ...preview, revision: '0' }, `${project} matches the file, so nothing was changed.`);
@@ -58,7 +62,11 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
   if (creation.similarProject !== undefined)
     cli.terminal.warn(`the project ${project} is new, and ${creation.similarProject} exists: check the name`);
   const place = `${creation.isNewProject ? 'the new project ' : ''}${project}`;
-  const plan = [`This makes ${count(preview.differences.length, 'change')} in ${place}:`, differenceLines(preview.differences)];
+  const plan = [
+    `This makes ${count(preview.differences.length, 'change')} in ${place}:`,
+    differenceLines(preview.differences),
+    upgradeLine(preview, true),
+  ];
   if (isProtected && preview.manualChanges && !isDryRun) {
     cli.terminal.say(plan);
     throw new Failure(
@@ -71,7 +79,13 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
   cli.show({ ...preview, ...done, ...creation }, [
     `Made ${count(done.differences.length, 'change')} in ${place} (revision ${done.revision}):`,
     done.differences.map(summaryLine),
+    upgradeLine(done, false),
   ]);
+}
+
+function upgradeLine({ upgrades }: FlagImport, isPlanned: boolean): string | undefined {
+  const effect = 'a number matches in both spellings, and "not" looks into lists';
+  return upgrades && `${isPlanned ? 'The import upgrades' : 'Upgraded'} the rule of ${upgrades.join(', ')}: ${effect}.`;
 }
 
 /**

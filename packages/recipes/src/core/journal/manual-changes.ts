@@ -16,6 +16,8 @@ interface ImportedKeys {
   readonly now: Snapshot;
   /** Selects among the keys that exist, and those that the journal names. */
   includes(key: string): boolean;
+  /** Returns whether two different texts of a key mean the same. Default: never. */
+  isSame?(one: string, other: string): boolean;
 }
 
 /** Edit or adoption of one key. */
@@ -39,13 +41,14 @@ export async function manualChanges(
   keys: ImportedKeys,
   options: RequestOptions,
 ): Promise<ReadonlyMap<string, ManualChange>> {
-  const { now } = keys;
+  const { now, isSame } = keys;
   const { eventsByKey, oldestRevision, hasImport } = await readEvents(client, keys, options);
   const changes = new Map<string, ManualChange>();
   for (const [key, all] of eventsByKey) {
     const { modRevision, value = null } = now.keys.get(key) ?? {};
     const { events, written } = withoutTakenBack(all, modRevision, value);
-    if (isImported(events, written, value) || (events.length === 0 && written === undefined)) continue;
+    const isValue = (text: string | null): boolean => text === value || (text !== null && value !== null && isSame?.(text, value) === true);
+    if (isImported(events, written, isValue) || (events.length === 0 && written === undefined)) continue;
     const last = events.find(({ edit }) => edit !== undefined);
     if (last !== undefined && (written === undefined ? last.edit?.value === null : written === last.revision)) {
       const { action, at, by, reason } = last.entry;
@@ -114,12 +117,12 @@ function withoutTakenBack(
 }
 
 /** Returns whether a key has the value that the last import has written or adopted. @param events - newest first */
-function isImported(events: readonly KeyEvent[], modRevision: bigint | undefined, value: string | null): boolean {
+function isImported(events: readonly KeyEvent[], modRevision: bigint | undefined, isValue: (text: string | null) => boolean): boolean {
   const last = events.find(({ entry, edit }) => entry.action === 'import' || edit === undefined);
   if (last?.adoptedRevision === `${modRevision ?? 0n}`) return true;
   // An adoption has no values, because they may be secret. The entry of the adopted change has them.
   const edit = last?.edit ?? events.find(({ revision }) => `${revision}` === last?.adoptedRevision)?.edit;
-  return edit?.hidden === null && edit.value === value;
+  return edit?.hidden === null && isValue(edit.value);
 }
 
 /**

@@ -21,7 +21,7 @@ import { type FlagStore, type PlannedChange, writeChange } from './flag-change.t
 import { assertNoBareWords, type FlagContent, fromKilled, type ParsedFlagFile, slipReason, slipsIn } from './flag-file.ts';
 import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
 import { isRollout, keepingBucketsOf, withPercent } from './rollout.ts';
-import { expanded, isPlain } from './short-form.ts';
+import { expanded, isPlain, upgraded } from './short-form.ts';
 
 export interface FlagEditOptions {
   /** Rejects with `conflict` if the flag was changed or killed after this revision, such as that in the list. Default: no check. */
@@ -78,9 +78,11 @@ export interface ManualFlagChange extends ManualChange {
 }
 
 export interface FlagImport {
-  /** Revision of the import, or `0` without differences. For a preview, the revision that the file was compared with. */
+  /** Revision of the import, or `0` if nothing was written. For a preview, the revision that the file was compared with. */
   readonly revision: string;
   readonly differences: readonly FlagDifference[];
+  /** Rollouts that equal the file, but have the rule of 0.8.0 or older, which the import replaces. Missing if there are none. */
+  readonly upgrades?: readonly string[];
   /** Set by a preview, if there are any. Null if the import replaces something, and the user may not read the journal. */
   readonly manualChanges?: readonly ManualFlagChange[] | null;
 }
@@ -264,34 +266,41 @@ export class FlagEditor {
     const compare = (now: Snapshot) => {
       const content = file.contentOver((name) => Object(parsed(now, layout.keyOf('flag', name))));
       if (prune && options.force !== true) this.#assertNoSlips(now, file, content);
-      const differences = this.#differences(now, content, prune);
+      const all = this.#differences(now, content, prune);
+      const isUpgrade = ({ kind, action, old, value }: FlagDifference): boolean =>
+        kind === 'flag' && action === 'change' && isDeepStrictEqual(upgraded(old), value);
+      const upgrades = all.filter(isUpgrade).map(({ name }) => name);
+      const differences = all.filter((one) => !isUpgrade(one));
       const writes: Writes = new Map(
-        differences.map(({ kind, name, action, value }) =>
+        all.map(({ kind, name, action, value }) =>
           action === 'kill'
             ? [layout.keyOf('kill', name), options.by ?? '']
             : [layout.keyOf(kind, name), action === 'remove' ? undefined : kind === 'flag' ? toStored(value) : JSON.stringify(value)],
         ),
       );
-      return { now, content, differences, writes };
+      // An upgrade replaces nobody's change.
+      const replacing = new Map(writes);
+      for (const name of upgrades) replacing.delete(layout.keyOf('flag', name));
+      return { now, content, writes, replacing, result: { differences, ...(upgrades.length > 0 && { upgrades }) } };
     };
     if (options.preview === true) {
-      const { now, differences, writes } = compare(await store.read([prefix(layout.home)], options));
+      const { now, writes, replacing, result } = compare(await store.read([prefix(layout.home)], options));
       this.assertValid(now, writes);
-      const manual = await this.#manualChanges(now, writes, options).catch((error: unknown) => {
+      const manual = await this.#manualChanges(now, replacing, options).catch((error: unknown) => {
         if (!isConclaveError(error, 'permission-denied')) throw error;
-        return differences.every(({ action }) => action === 'add') ? [] : null;
+        return result.differences.every(({ action }) => action === 'add') ? [] : null;
       });
-      return { revision: `${now.revision}`, differences, ...(manual?.length !== 0 && { manualChanges: manual }) };
+      return { revision: `${now.revision}`, ...result, ...(manual?.length !== 0 && { manualChanges: manual }) };
     }
 
     let last!: ReturnType<typeof compare>;
     const plan = async (now: Snapshot): Promise<Writes> => {
       last = compare(now);
-      if (!overwrite) await this.#assertNoManualChanges(now, last.writes, options);
+      if (!overwrite) await this.#assertNoManualChanges(now, last.replacing, options);
       return last.writes;
     };
     const revision = await this.#change({ action: 'import', needsEntry: protectManual, plan }, options);
-    const { now, content, differences, writes } = last;
+    const { now, content, writes, result } = last;
     const includes = (key: string): boolean => {
       const [kind, name = ''] = (key.startsWith(layout.home) && layout.parse(key)) || [];
       if (kind === undefined || writes.has(key)) return false;
@@ -299,7 +308,7 @@ export class FlagEditor {
       return content.flag.has(name) && now.keys.has(key) === fromKilled(content.flag.get(name) as JsonValue).isKilled;
     };
     if (!isFixed) await adopt(client, { scope: layout.scope, now, includes, isOptional: !protectManual }, options);
-    return { revision: `${revision}`, differences };
+    return { revision: `${revision}`, ...result };
   }
 
   undo(undo: Undo): Promise<bigint> {
@@ -457,7 +466,7 @@ export class FlagEditor {
     const names = slipsIn(file, stored).filter((name) => !content.flag.has(name));
     if (names.length === 0) return;
     const message = `nothing was written: ${names.slice(0, faultsMax).join(', ')}: ${slipReason}. To delete the flag, remove it by hand`;
-    throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied', details: { key: home } });
+    throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied', details: { key: home, issues: [{ message }] } });
   }
 
   async #assertNoManualChanges(now: Snapshot, writes: Writes, options: RequestOptions): Promise<void> {
@@ -483,7 +492,7 @@ export class FlagEditor {
   async #manualChanges(now: Snapshot, writes: Writes, options: RequestOptions): Promise<ManualFlagChange[]> {
     const { client, layout, isFixed } = this.#init;
     if (isFixed || writes.size === 0) return [];
-    const changes = await manualChanges(client, { scope: layout.scope, now, includes: (key) => writes.has(key) }, options);
+    const changes = await manualChanges(client, { scope: layout.scope, now, includes: (key) => writes.has(key), isSame }, options);
     return [...writes.keys()].flatMap((key) => {
       const [kind, name = ''] = layout.parse(key) ?? [];
       const change = changes.get(key);
@@ -499,8 +508,8 @@ export class FlagEditor {
         const key = layout.keyOf(kind, name);
         const old = parsed(now, key) ?? null;
         const json = JSON.parse(toJson(`the ${kind} ${name}`, given));
-        const { flag: value, isKilled } =
-          kind === 'flag' ? fromKilled(fromStored(JSON.parse(toStored(json)))) : { flag: json, isKilled: false };
+        const { flag, isKilled } = kind === 'flag' ? fromKilled(fromStored(JSON.parse(toStored(json)))) : { flag: json, isKilled: false };
+        const value = kind === 'flag' ? upgraded(flag) : flag;
         if (!now.keys.has(key) || !isDeepStrictEqual(old, value))
           differences.push({ kind, name, action: now.keys.has(key) ? 'change' : 'add', old, value });
         if (isKilled && !now.keys.has(layout.keyOf('kill', name))) differences.push({ kind, name, action: 'kill', old: null, value: null });
@@ -528,6 +537,11 @@ export function contentOf(layout: FlagLayout, texts: Iterable<readonly [string, 
     if (value !== undefined && name !== '') content[kind as 'flag'].set(name, value);
   }
   return content;
+}
+
+function isSame(one: string, other: string): boolean {
+  const flag = tryParse(one);
+  return flag !== undefined && isDeepStrictEqual(upgraded(flag), upgraded(tryParse(other)));
 }
 
 function parsed({ keys }: Snapshot, key: string): JsonValue | undefined {

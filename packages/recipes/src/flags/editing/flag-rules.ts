@@ -8,6 +8,7 @@ import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { bucketsFault, hashingField } from '../definition/fractional.ts';
 import { operationsIn } from '../definition/rule.ts';
 import { type AttributeValue, isMissing, onOf, splitIdOf, weightOf } from './rollout.ts';
+import { contains, isAmong, isNoneOf, simplified, withOneSpelling } from './value-tests.ts';
 
 /** Rule of a flag. The first rule whose conditions all hold decides. The last one has no conditions, and serves everyone else. */
 export interface FlagRule {
@@ -164,6 +165,10 @@ function conditionOf(logic: JsonValue): FlagRuleCondition {
       ? { operator, attribute: tested, values, logic }
       : { logic };
   if (typeof first === 'string' && isDeepStrictEqual(logic, { $ref: first })) return { operator: 'sharedRule', values: [first], logic };
+  if (name === 'none' || name === 'or') {
+    const simple = simplified(logic) as JsonValue;
+    return operationOf(simple)[0] === name ? { logic } : { ...conditionOf(simple), logic };
+  }
   if (name === '!' && parts.length === 1) {
     const inner = conditionOf(first as JsonValue);
     return inner.operator === 'is' ? { ...inner, operator: 'not', logic } : { logic };
@@ -175,7 +180,7 @@ function conditionOf(logic: JsonValue): FlagRuleCondition {
     const pair = found(comparisonOf(sign), typeof limit === 'number' ? [limit] : [], variableIn(variable));
     return pair.operator !== undefined && isDeepStrictEqual(parts, testsOf(pair)) ? pair : { logic };
   }
-  if (name === 'in' && Array.isArray(second)) return found('is', second);
+  if (name === 'in' && Array.isArray(second)) return found('is', withOneSpelling(second));
   if (name === 'in') {
     const [inner, [list, fallback = '', ...more]] = operationOf(second);
     return inner === 'var' && fallback === '' && more.length === 0 && first !== '' && attributeIn(list) !== undefined
@@ -232,9 +237,9 @@ function testsOf({ operator, attribute: given, values }: FlagRuleCondition): rea
   const attribute = attributeIn(given);
   if (attribute === undefined) throw invalidArgument('a condition needs the name of an attribute, such as country');
   const variable = { var: attribute };
-  if (operator === 'is') return [{ in: [variable, values] }];
-  if (operator === 'not') return [{ '!': [{ in: [variable, values] }] }];
-  if (operator === 'contains') return [{ in: [value, { var: [attribute, ''] }] }];
+  if (operator === 'is') return [isAmong(attribute, values)];
+  if (operator === 'not') return [isNoneOf(attribute, values)];
+  if (operator === 'contains') return [contains(attribute, value)];
   if (operator === 'startsWith') return [{ starts_with: [variable, `${value}`] }];
   if (operator === 'endsWith') return [{ ends_with: [variable, `${value}`] }];
   if (operator === undefined || !Object.hasOwn(comparisons, operator))

@@ -5,15 +5,14 @@ import { anything, OptionTable, rule } from '../../core/options.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { hashingField } from '../definition/fractional.ts';
 import { operationsIn } from '../definition/rule.ts';
+import { contains, isAmong, isNoneOf } from './value-tests.ts';
 
-/** Value of an attribute. It must have the same type as that in the context: `7` is not `'7'`. */
+/** Value of an attribute. A number also matches as text: `7` is `'7'`, but not `'007'`. */
 export type AttributeValue = string | number | boolean;
 
-/**
- * Tests of one attribute, which must all hold. Only `not` holds for a missing attribute. `not` does not look into a list. For that, write
- * a rule such as `{ '!': [{ in: ['guest', { var: ['roles', ''] }] }] }`.
- */
+/** Tests of one attribute, which must all hold. Only `not` holds for a missing attribute. */
 export interface AttributeTest {
+  /** Values that the attribute must not be, or have as an item if it is a list. */
   readonly not?: AttributeValue | readonly AttributeValue[] | undefined;
   /** Item of an attribute that is a list, or part of one that is text. */
   readonly contains?: AttributeValue | undefined;
@@ -86,7 +85,7 @@ export function rollout(options: RolloutOptions = {}): FlagDefinition {
   const id = splitBy === undefined ? [] : [splitIdOf(splitBy)];
   const split = splitOf([...id, ['on'], ['off']], 'on', percent);
   const branches = [
-    ...(users.length === 0 ? [] : [{ in: [{ var: 'targetingKey' }, [...users]] }, 'on']),
+    ...(users.length === 0 ? [] : [isAmong('targetingKey', users), 'on']),
     ...(when === undefined ? [split] : [anyOf(Array.isArray(when) ? when : [when]), split, 'off']),
   ];
   const definition: FlagDefinition = {
@@ -210,20 +209,20 @@ function anyOf(conditions: readonly FlagCondition[]): JsonValue {
 
 function testsOf(attribute: string, test: FlagCondition[string]): JsonValue[] {
   const value = { var: attribute };
-  const isAmong = (allowed: unknown): JsonValue => {
+  const listOf = (allowed: unknown): readonly JsonValue[] => {
     const list: readonly unknown[] = Array.isArray(allowed) ? allowed : [allowed];
     if (list.every((one) => typeof one === 'string' || typeof one === 'boolean' || Number.isFinite(one)))
-      return { in: [value, [...list] as JsonValue[]] };
+      return list as readonly JsonValue[];
     throw invalidArgument(
       `the condition for ${attribute} must be text, a number, a boolean, a list of them, or a test such as { atLeast: 3 }`,
     );
   };
-  if (typeof test !== 'object' || test === null || Array.isArray(test)) return [isAmong(test)];
+  if (typeof test !== 'object' || test === null || Array.isArray(test)) return [isAmong(attribute, listOf(test))];
   attributeTestTable.check(test as AttributeTest);
   const tests = Object.entries(test).flatMap(([name, given]): JsonValue[] => {
     if (given === undefined) return [];
-    if (name === 'not') return [{ '!': [isAmong(given)] }];
-    if (name === 'contains' && typeof given !== 'object') return [{ in: [given, { var: [attribute, ''] }] }];
+    if (name === 'not') return [isNoneOf(attribute, listOf(given))];
+    if (name === 'contains' && typeof given !== 'object') return [contains(attribute, given)];
     const comparison = name === 'atLeast' ? '>=' : name === 'below' ? '<' : undefined;
     if (typeof given === 'string')
       return [

@@ -7,6 +7,7 @@ import { typeOfFlag } from '../definition/declaration.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { conditionsOf, type FlagRuleCondition, operationOf, rulesOf, splitIn } from './flag-rules.ts';
 import { type FlagCondition, keepingBucketsOf, type RolloutOptions, rollout } from './rollout.ts';
+import { simplified } from './value-tests.ts';
 
 /**
  * Flag in a file: a value for everyone, or the options of `rollout`. Without `description`, the stored flag keeps its own. Its users keep
@@ -81,7 +82,7 @@ export function booleanMeantBy(flag: unknown): boolean | undefined {
   return typeof value === 'string' ? booleanWords.get(value.toLowerCase()) : undefined;
 }
 
-/** Returns the short form that gives exactly this definition in an empty project, or else the definition. */
+/** Returns the short form that gives this definition in an empty project, apart from an upgrade, or else the definition. */
 export function shortened(flag: FlagDefinition): FlagDefinition | ShortFlag {
   const { description, variants, defaultVariant, targeting } = flag;
   const given = variants[defaultVariant ?? ''];
@@ -90,11 +91,24 @@ export function shortened(flag: FlagDefinition): FlagDefinition | ShortFlag {
   const plain = description === undefined ? value : { value, description };
   try {
     const guess = targeting === undefined ? plain : { rollout: optionsOf(flag), ...(description !== undefined && { description }) };
-    return isDeepStrictEqual(expanded('', guess, Object()), flag) ? (guess as ShortFlag) : flag;
+    return isDeepStrictEqual(expanded('', guess, Object()), upgraded(flag)) ? (guess as ShortFlag) : flag;
   } catch (error) {
     // The guess is no valid short form.
     if (isConclaveError(error, 'invalid-argument')) return flag;
     throw error;
+  }
+}
+
+/** Returns a flag with the rule that `rollout` writes now, if it has that of 0.8.0 for the same options. Anything else stays as it is. */
+export function upgraded<Flag>(given: Flag): Flag {
+  const flag: FlagDefinition = Object(given);
+  if (!isObject(flag.variants) || !isObject(flag.targeting)) return given;
+  try {
+    const { targeting } = expanded('', { rollout: optionsOf(flag) }, flag) as FlagDefinition;
+    return isDeepStrictEqual(simplified(targeting), simplified(flag.targeting)) ? { ...given, targeting } : given;
+  } catch {
+    // The rule is no rollout, or is invalid, which the validation reports.
+    return given;
   }
 }
 
@@ -105,7 +119,10 @@ function optionsOf(flag: FlagDefinition): RolloutOptions {
   const { conditions = [], result } = rules.find((rule) => rule.result.shares) ?? {};
   const split = splitIn(result?.logic ?? null, flag);
   const [operator, alternatives] = operationOf(conditions[0]?.logic);
-  const when = operator === 'or' ? alternatives.map((logic) => conditionOf(conditionsOf(logic))) : conditionOf(conditions);
+  const when =
+    operator === 'or' && conditions[0]?.operator === undefined
+      ? alternatives.map((logic) => conditionOf(conditionsOf(logic)))
+      : conditionOf(conditions);
   const { on = null, off = null } = flag.variants;
   return {
     ...(users !== undefined && { users }),

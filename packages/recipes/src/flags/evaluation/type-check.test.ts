@@ -3,10 +3,11 @@ import { expect, test } from 'vitest';
 import { notedCluster } from '../../../test/noted-cluster.ts';
 
 test.each<[FlagCondition, FlagContext, boolean, number]>([
-  [{ customer: { not: [42] } }, { customer: '42' }, true, 1],
-  [{ 'customer.id': '42' }, { customer: { id: 42 } }, false, 1],
+  [{ customer: { not: [42] } }, { customer: '42' }, false, 0],
+  [{ isStaff: { not: true } }, { isStaff: 'true' }, true, 1],
+  [{ 'customer.id': '42' }, { customer: { id: 42 } }, true, 0],
   [{ isStaff: true }, { isStaff: 'true' }, false, 1],
-  [{ teams: { contains: 42 } }, { teams: ['42'] }, false, 1],
+  [{ teams: { contains: 42 } }, { teams: ['42'] }, true, 0],
   [{ teams: { contains: 42 } }, { teams: '42' }, true, 0],
   [{ customer: { not: [42] } }, { customer: 42 }, false, 0],
   [{ customer: [42, '42'] }, { customer: '42' }, true, 0],

@@ -51,7 +51,7 @@ function findIn(context: FlagContext, { path, isList, values }: Compared): unkno
 function comparedIn(rule: unknown): readonly Compared[] {
   const all = new Map<string, Compared>();
   const add = (variable: unknown, constants: unknown, isList: boolean): void => {
-    const [attribute] = [Object(variable).var].flat();
+    const [attribute] = [Object(Object(variable).merge?.[0] ?? variable).var].flat();
     if (typeof attribute !== 'string' || !Array.isArray(constants)) return;
     const id = `${isList} ${attribute}`;
     const compared = all.get(id) ?? { path: attribute.split('.'), isList, values: new Set() };
@@ -59,6 +59,7 @@ function comparedIn(rule: unknown): readonly Compared[] {
     for (const constant of constants) compared.values.add(constant);
   };
   for (const [operator, [left, right]] of operationsIn(rule)) {
+    if (operator === 'none') add(left, Object(right).in?.[1], false);
     if (operator !== 'in' && operator !== '===' && operator !== '!==') continue;
     add(left, operator === 'in' ? right : [right], false);
     add(right, [left], operator === 'in');
