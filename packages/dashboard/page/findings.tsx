@@ -113,7 +113,7 @@ export function FindingCount({ findings }: { findings: readonly Finding[] }) {
 }
 
 /** Adds the store and the namespace to each command of a line, which would otherwise act on the default ones. */
-export function forThisStore(line: string, user: typeof session.value): string {
+function forThisStore(line: string, user: typeof session.value): string {
   const options =
     user === undefined
       ? ''

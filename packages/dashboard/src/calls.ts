@@ -191,7 +191,9 @@ export const calls = {
   }),
   // A kill loses nobody's change, and must not fail in an emergency.
   'flags.kill': write((ops, { project, name }: Flag, by) => ops.flags.kill(project, name, by)),
-  'flags.revive': write((ops, { project, name, ifRevision }: Flag & Seen, by) => ops.flags.revive(project, name, { ifRevision, ...by })),
+  'flags.revive': write((ops, { project, name, ifRevision }: Flag & Partial<Seen>, by) =>
+    ops.flags.revive(project, name, { ifRevision, ...by }),
+  ),
   'flags.remove': write((ops, { project, name, ifRevision }: Flag & Seen, by) => ops.flags.remove(project, name, { ifRevision, ...by })),
   'changes.undo': write((ops, { revision }: { revision: string }, by) => ops.changes.undo(revision, by)),
   'keys.deleted': read((ops, name: KeyName, { signal }) => ops.keys.deleted(keyOf(name), { signal })),

@@ -247,7 +247,7 @@ onEveryTarget('conclave', (target) => {
     ]).toEqual([true, true, false]);
     await output('flags kill shop dark');
     expect(await output('flags')).toMatch(/killed by ada +off for everyone; 100% within a rule once revived/);
-    expect(await output('flags eval shop dark --for ada')).toMatch(/the caller's default .* killed by ada/);
+    expect(await output('flags eval shop dark --for ada')).toMatch(/dark +false +off +killed by ada/);
     await output('flags undo shop dark --yes');
     expect(await output('flags history shop dark')).toMatch(
       /dark: revived.*dark: killed.*dark: on 0% within a rule → on 100% within a rule.*dark: created/s,
@@ -256,7 +256,7 @@ onEveryTarget('conclave', (target) => {
     const file = await output('flags export shop');
     expect((await inProcess(['flags', 'import', 'staging', '-'], { ...storeOf(target), stdin: file }).ended).code).toBe(0);
     await output('flags set staging dark --percent 5 --yes');
-    expect((await inProcess(['flags', 'import', 'staging', '-'], { ...storeOf(target), stdin: file }).ended).code).toBe(7);
+    expect((await inProcess(['flags', 'import', 'staging', '-', '--overwrite'], { ...storeOf(target), stdin: file }).ended).code).toBe(7);
     await output('flags remove shop dark --yes');
     await output('flags create shop dark');
     expect(await output('flags list')).toMatch(/shop +dark +enabled +0%.*\nstaging +dark +enabled +5%/);

@@ -319,7 +319,7 @@ function Revive({ flag }: { flag: FlagInfo }) {
       title={`Revive ${name}?`}
       verb="Revive"
       done={why ? `${name} is no longer killed, but still ${why}.` : `${name} is revived.`}
-      run={(reason) => call('flags.revive', { project, name, ifRevision: isRemoved(flag) ? undefined : revision, reason })}
+      run={(reason) => call('flags.revive', { project, name, ...(!isRemoved(flag) && { ifRevision: revision }), reason })}
     >
       <p>{flag.audience}</p>
       {why && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
