@@ -39,7 +39,7 @@ const states: Readonly<Record<TrialProcess['state'], readonly [tone: Tone, label
   joining: ['warning', 'joining', 'has not answered yet'],
   trying: ['info', 'new value', ''],
   waiting: ['plain', 'old value', ''],
-  unsupported: ['plain', 'old value', 'runs an older release, so it gets the value at the end'],
+  unsupported: ['plain', 'old value', 'lacks report: true or runs an older release, so it gets the value at the end'],
   unaffected: ['plain', 'not affected', 'its value would not change'],
 };
 
@@ -77,7 +77,7 @@ export function Plan({ staging, planned }: { staging: Staging; planned: Planned 
   const { stages, counts, unreported } = planned.plan;
   const late = [
     [counts.waiting - (stages.at(-1)?.processes ?? 0), 'beyond the last stage'],
-    [counts.unsupported, 'on a release without trials'],
+    [counts.unsupported, 'without trials'],
     [unreported, 'without a report'],
   ] as const;
   const lateText = late.flatMap(([many, why]) => (many > 0 ? [`${processes(many)} ${why}`] : [])).join(', ');

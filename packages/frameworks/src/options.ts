@@ -24,7 +24,7 @@ export interface ConclaveOptions<Declared = FlagDefaults> extends ShutdownOption
   readonly client?: Client | undefined;
   /** Options of the registration, or false for a service that nobody discovers. */
   readonly register?: ServerRegistration | false | undefined;
-  /** Options of `config`. With `report`, the default of `verify` is the health check of `register`. Default: no settings. */
+  /** Options of `config`. With `report: true`, the default of `verify` is the health check of `register`. Default: no settings. */
   readonly settings?: ConfigOptions | undefined;
   /** Name of a project of flags, or the options of `flags` with it. Default: no flags. */
   readonly flags?: string | (FlagsOptions<Declared> & { readonly project: string }) | undefined;

@@ -50,7 +50,7 @@ const editOptions: Parameters = {
   ...dryRunOption,
 };
 const trialDetails = [
-  'With --stages, a few processes with the option report try the change, and it is written only after the last stage. If a stage fails, or the command ends, they roll back to the old value.',
+  'With --stages, a few processes with report: true try the change, and it is written only after the last stage. If a stage fails, or the command ends, they roll back to the old value.',
   checkDetails('the names in CONCLAVE_SERVICE and CONCLAVE_ENVIRONMENT'),
 ];
 
@@ -120,7 +120,7 @@ const set: Command<Edit & { value?: string; file?: string }> = {
   name: 'set',
   summary: 'Change a setting, after checking it against the schema of the service',
   details: [
-    'The schema decides whether 500 is a number or a text. Lists and objects are JSON. A service reports its schema with the option report; without one, the change is written with a warning.',
+    'The schema decides whether 500 is a number or a text. Lists and objects are JSON. If the service has reported no schema, the change is written with a warning.',
     'A value replaces everything below its path, but deletes a secret there only with --force.',
     'Without a value, it is read from the standard input, or from a hidden prompt.',
     ...trialDetails,
@@ -205,7 +205,7 @@ const abort: Command<Layer> = {
 const progress: Command<Layer & { revision?: string; wait?: boolean }> = {
   name: 'progress',
   summary: 'Show how many processes have taken a change, and why others refuse it',
-  details: ['Only processes with the option report are counted.'],
+  details: ['A process is counted from 5 s after its start, unless it has report: false.'],
   examples: [['Has the fleet taken my change?', 'conclave config progress cart']],
   arguments: { ...serviceArgument, '[revision]': { help: 'Revision of a change. Default: the current settings', parse: parseRevision } },
   options: { ...layerOptions, ...waitOption, ...watchOption },

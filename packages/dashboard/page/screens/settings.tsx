@@ -26,7 +26,7 @@ type Target = SettingsNames & { readonly layer: StoredLayer };
 
 const example = `import { config } from '@conclave/recipes';
 const schema = z.object({ limit: z.number().default(10) });
-const settings = await config(client, 'cart', { schema, report: true });`;
+const settings = await config(client, 'cart', { schema });`;
 
 const editsMax = 20;
 const layers: readonly StoredLayer[] = ['shared', 'environment', 'service', 'instance'];
@@ -457,7 +457,7 @@ function Progress({ target }: { target: Target }) {
               label="Processes"
               rows={list.rows}
               idOf={({ environment, service, id }) => JSON.stringify([environment, service, id])}
-              empty="No process reports. With report: true in its call of config, a process says here whether it has accepted a change."
+              empty="No process reports. From 5 s after its start, a process says here whether it has accepted a change."
               columns={[
                 { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
                 {

@@ -242,7 +242,7 @@ onEveryTarget('settings', (target) => {
   });
 
   test('have a history, and can be compared and rolled back', async () => {
-    const settings = await open();
+    const settings = await open({ report: false });
     const good = await settings.set('http.timeoutMs', 200, { layer: 'service', by: 'ada' });
     await settings.set('http.timeoutMs', 900, { layer: 'service', by: 'bob' });
     await settings.set('http.name', 'shop', { layer: 'service', by: 'bob' });

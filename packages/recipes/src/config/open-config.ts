@@ -64,13 +64,14 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    */
   readonly secretFiles?: { readonly [Path in SettingPath<SchemaInput<Schema>>]?: string | undefined } | undefined;
   /**
-   * Publishes the schema, the secret paths, the layers outside of the store without their secrets, and the changes that this
-   * process accepts or refuses, for the operations. Never delays or fails the service. Default: false.
+   * Default: publishes the schema, the secret paths and, after 5 s, the changes that this process accepts or refuses, but no value.
+   * `true` adds the values outside of the store without their secrets, and the messages of the schema, and takes part in trials.
+   * `false` publishes nothing. A report never delays or fails the service.
    */
   readonly report?: boolean | ConfigReportOptions | undefined;
   /**
    * Called every second while this process tries a new value, and once more at the end of each stage. It ends the trial if it takes
-   * more than 10 s, throws, or returns `false`, an error, or a response whose `ok` is false. Needs `report`. Default: none.
+   * more than 10 s, throws, or returns `false`, an error, or a response whose `ok` is false. Needs `report: true`. Default: none.
    *
    * @example
    * ```ts
@@ -165,7 +166,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   given: ConfigOptions<Schema>,
 ): Promise<Config<SchemaOutput<Schema>, SchemaInput<Schema>>> {
   const options = checkOptions(given);
-  const { schema, fixed, environment = 'default', instance, report = false, timeoutMs, signal, lazy } = options;
+  const { schema, fixed, environment = 'default', instance, report, timeoutMs, signal, lazy } = options;
   if (client === undefined && fixed === undefined)
     throw invalidArgument('config needs the client returned by connect, or the option fixed');
   if (client !== undefined && client !== null) assertClient(client);
@@ -186,7 +187,18 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const jsonSchema = typeof report === 'object' ? report.jsonSchema : undefined;
   const reporter =
     fixed === undefined && report !== false
-      ? new Reporter({ client: namespace, names, active, verdicts, validator, schema, jsonSchema, verify: options.verify })
+      ? new Reporter({
+          client: namespace,
+          names,
+          active,
+          verdicts,
+          validator,
+          schema,
+          jsonSchema,
+          verify: options.verify,
+          isBare: report === undefined,
+          declaresSecrets: (options.secret ?? []).length > 0,
+        })
       : undefined;
   const lifetime: Lifetime = new Lifetime(`the configuration of ${service}`, () =>
     Promise.all([reporter?.close(), follower?.close() ?? active.end()]),

@@ -2,11 +2,13 @@ import { isDeepStrictEqual } from 'node:util';
 import { textOf } from '../storage/layout.ts';
 import { looksSecret } from '../storage/secrets.ts';
 import { type JsonSchema, rewritten } from '../validation/json-schema.ts';
-import type { Accepted } from '../validation/schema-validator.ts';
+import type { Accepted, ConfigIssue } from '../validation/schema-validator.ts';
 import { areRelated, isTooDeep, leavesOf, partsOf, type Setting, setsPath } from '../values/setting.ts';
+import { bareSchema } from './bare-schema.ts';
 import type { LocalValue, SettingIssue } from './report.ts';
 
 type Path = readonly string[];
+type Issue = SettingIssue & Partial<Pick<ConfigIssue, 'code' | 'revision'>>;
 
 /** Largest value that a process reports, as JSON. */
 const valueCharactersMax = 4_096;
@@ -16,13 +18,17 @@ const reasonCharactersMax = 500;
 /** Decides which parts of its settings a process may write into the store. A value is secret by its declared path, or by its looks. */
 export class Redaction {
   readonly #secret: readonly Path[];
+  readonly #isBare: boolean;
 
-  constructor(secret: readonly Path[]) {
+  /** @param isBare - set to publish no value at all, because any may be a secret that nobody has declared */
+  constructor(secret: readonly Path[], isBare: boolean) {
     this.#secret = secret;
+    this.#isBare = isBare;
   }
 
   /** Returns a schema without examples, and without the defaults that may be secret. */
   schema(schema: JsonSchema): JsonSchema {
+    if (this.#isBare) return bareSchema(schema, this.#secret);
     return rewritten(JSON.parse(JSON.stringify(schema)), [], (part, path) => {
       const isShown = path !== undefined && !this.#isSecret(path, part['default']);
       const isDeclared = path !== undefined && this.#secret.some((one) => one.length <= path.length && areRelated(one, path));
@@ -55,8 +61,9 @@ export class Redaction {
   }
 
   /** Returns issues without the hidden values of the settings, which the messages of a schema may quote. */
-  issues(issues: readonly SettingIssue[], settings: readonly Setting[]): readonly SettingIssue[] {
+  issues(issues: readonly Issue[], settings: readonly Setting[]): readonly SettingIssue[] {
     if (issues.length === 0) return [];
+    if (this.#isBare) return issues.slice(0, issuesMax).map(bareIssue);
     const hidden = this.#hiddenParts(settings);
     const forms = textsOf(hidden)
       .flatMap((text) => [text, JSON.stringify(text).slice(1, -1)])
@@ -87,8 +94,15 @@ export class Redaction {
 
   #whyHidden(setting: Setting, path: Path, value: unknown): LocalValue['hidden'] {
     if (this.#isSecret(path, value) || (setting.layer === 'env' && looksSecret([setting.key ?? ''], value))) return 'secret';
-    return isFromVariable(setting, path, value) || !isSmallJson(value) ? 'not-reported' : undefined;
+    return this.#isBare || isFromVariable(setting, path, value) || !isSmallJson(value) ? 'not-reported' : undefined;
   }
+}
+
+/** Leaves out the message of the schema, which can quote any value in any form. The reasons for unknown names in the store are ours. */
+function bareIssue({ code, path, reason, revision }: Issue): SettingIssue {
+  const summary = code === 'unknown-setting' ? 'the value has no effect' : 'the value is invalid';
+  const said = code === 'unknown-setting' && revision !== undefined ? reason : `${summary} (the log of the process has the reason)`;
+  return { path: path.slice(0, reasonCharactersMax), reason: said.slice(0, reasonCharactersMax) };
 }
 
 /** Returns whether a value is text from a variable. People keep secrets in variables to keep them out of the store. */

@@ -41,10 +41,12 @@ export interface TrialAnswer {
   readonly failure: string | null;
 }
 
-/** Content of the key `schema/<environment>/<service>/<version>`, which each process writes at its start and which outlasts it. */
+/** Content of the key `schema/<environment>/<service>/<version>`, which a process writes at its start and which outlasts it. */
 export interface VersionRecord {
   readonly schema: JsonSchema | null;
   readonly layers: readonly LocalValue[];
+  /** Set if it was reported by default. It then has no values, and may be that of a script, so it binds only while a process has it. */
+  readonly isBare?: boolean | undefined;
 }
 
 /** Content of the key `process/<environment>/<service>/<id>`, on a lease. The key `…/layers` has its list of {@link LocalValue}. */
@@ -63,7 +65,7 @@ export interface ProcessRecord {
   readonly keys: number;
   readonly refusals: readonly Refusal[];
   readonly issues: readonly SettingIssue[];
-  /** False for a release that cannot take part in trials. */
+  /** False without `report: true`, and for a release that cannot take part in trials. */
   readonly hasTrials: boolean;
   readonly trial: TrialAnswer | undefined;
   /** Set in the last report of a process, so that a trial can tell its end from a crash. */
@@ -73,7 +75,7 @@ export interface ProcessRecord {
 export interface ReportedVersion extends VersionRecord {
   readonly version: string;
   readonly key: string;
-  /** Process that has started last with this version. */
+  /** Process that has written the key. */
   readonly process: ProcessInfo | null;
 }
 
@@ -156,9 +158,9 @@ function parseOnce<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) =
 }
 
 function toVersion(json: unknown): Omit<ReportedVersion, 'version' | 'key'> {
-  const { schema, layers } = Object(json);
+  const { schema, layers, isBare } = Object(json);
   if (schema !== null && !isPlain(schema)) throw new TypeError('the report of a version needs a schema, as an object or null');
-  return { schema, layers: toLayers(layers), process: processIn(json) };
+  return { schema, layers: toLayers(layers), isBare: isBare === true, process: processIn(json) };
 }
 
 function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'layers'> {

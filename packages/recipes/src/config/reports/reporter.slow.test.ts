@@ -46,12 +46,12 @@ test('a wait names the process that lags, and a report is back after an outage',
   expect(warnings.codes()).toEqual([]);
 });
 
-test('a report ends with its client, and nothing is written without the option', async () => {
+test('a report ends with its client, and nothing is written with report: false', async () => {
   await using c = await cluster();
   const client = await c.client();
   const own = await c.client();
   const kinds = async () => (await c.run(client.list(prefix('conclave/')))).kvs.map(({ key }) => key.split('/')[3]);
-  await c.run(config(own, 'cart', { schema, secret: ['name'] }));
+  await c.run(config(own, 'cart', { schema, secret: ['name'], report: false }));
   await c.advance(1_000);
   expect(await kinds()).toEqual([]);
   await c.run(config(own, 'cart', { schema, secret: ['name'], report: true }));

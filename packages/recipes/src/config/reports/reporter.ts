@@ -30,12 +30,15 @@ const ttlSeconds = 10;
 /** Shortest time between two reports. */
 const paceMs = 100;
 const retryMs = 2_000;
+/** Time after which a process writes its record by default, so that a short script needs no lease. */
+const scriptMs = 5_000;
 /** Time for which `close` waits for the store to remove the report. */
 const revokeMs = 1_000;
 /** Number of versions that a service keeps, beside those of its running processes. */
 const versionsMax = 10;
 /** Largest size of the schema, and of the layers. Together they stay below the limit of a record. */
 const partBytesMax = 250 * 1_024;
+const always = { targets: [], since: 0n, existing: [] };
 
 export interface ReporterInit {
   readonly client: Namespace;
@@ -48,6 +51,10 @@ export interface ReporterInit {
   /** Replaces the JSON Schema of `schema`. */
   readonly jsonSchema: object | null | undefined;
   readonly verify: Verify<unknown> | undefined;
+  /** Set without the option `report`. The process then publishes no value, takes part in no trial, and gives up quietly. */
+  readonly isBare: boolean;
+  /** Set if the option `secret` names a path. */
+  readonly declaresSecrets: boolean;
 }
 
 /** Refused change of a key. */
@@ -77,14 +84,15 @@ export class Reporter {
   /** Revision at which the key of the report was created, by which a trial names the process. */
   #createdAt: bigint | undefined;
   #lastError: unknown;
+  #areSecretsMarked = false;
   #wake = (): void => undefined;
 
   constructor(init: ReporterInit) {
     this.#init = init;
-    const { client, names, active, verify } = init;
+    const { client, names, active, verify, isBare } = init;
     const id = randomId(client.runtime, { parts: 1, bits: 52 });
     this.#key = prefixBelow('process', names.slice(0, 2)) + id;
-    const redaction = new Redaction(init.validator.secretPaths);
+    const redaction = new Redaction(init.validator.secretPaths, isBare);
     this.#redaction = redaction;
     this.#participant = new Participant({
       client,
@@ -96,7 +104,7 @@ export class Reporter {
       createdAt: () => (this.#lease?.state === 'held' ? this.#createdAt : undefined),
       onAnswer: () => this.#wake(),
     });
-    active.trialLayer = this.#participant;
+    if (!isBare) active.trialLayer = this.#participant;
     this.#overdue = new Overdue(init.client.runtime, () =>
       this.#warn('the store has not taken it for 30 s: check the network and the cluster'),
     );
@@ -187,26 +195,38 @@ export class Reporter {
   }
 
   async #keepReporting(): Promise<void> {
-    const { client, names } = this.#init;
+    const { client, names, isBare } = this.#init;
     const { runtime } = client;
     const { signal } = this.#life;
     const since = new Date(runtime.wall()).toISOString();
     const key = this.#key;
+    const due = runtime.monotonic() + scriptMs;
     // Building the report must not delay the start of the service.
     await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
     const description = this.#describe();
-    const version = createHash('sha256').update(JSON.stringify(description.schema)).digest('hex').slice(0, 16);
+    // A default report must not replace a full one with the same schema.
+    const version = createHash('sha256')
+      .update(JSON.stringify(isBare ? [description.schema] : description.schema))
+      .digest('hex')
+      .slice(0, 16);
     const record = (): string => {
-      const trials = { hasTrials: true, trial: this.#participant.answer, isClosing: this.#service.isClosing || undefined };
+      const trials = { hasTrials: !isBare, trial: this.#participant.answer, isClosing: this.#service.isClosing || undefined };
       return JSON.stringify({ ...processOf(client), instance: names[2], version, since, ...this.#acceptance, ...trials });
     };
     this.#record = record;
     while (!signal.aborted && this.#acceptance === undefined) await this.#woken();
     while (!signal.aborted) {
       try {
+        if (isBare && runtime.monotonic() < due) {
+          await this.#publishChanged(version, description);
+          await sleep(runtime, Math.max(0, due - runtime.monotonic()), { background: true });
+          if (signal.aborted) return;
+        }
+        // After the wait, another process may have deleted the version as unused.
+        if (isBare) await this.#publishChanged(version, description);
         const lease = await this.#heldLease();
         let text = record();
-        let writtenAt = await this.#publish({ ...description, version, lease, key, text });
+        let writtenAt = await this.#publish({ description, version, lease, text });
         this.#overdue.set(false);
         if (!signal.aborted) this.#setReported(true);
         while (!signal.aborted && lease.state === 'held' && this.#createdAt !== undefined) {
@@ -230,6 +250,7 @@ export class Reporter {
       } catch (error) {
         if (signal.aborted || isConclaveError(error, 'client-closed')) return;
         this.#fail(error);
+        if (isBare && isConclaveError(error, 'permission-denied')) return await this.close();
         await sleep(runtime, retryMs, { background: true });
       }
     }
@@ -249,44 +270,70 @@ export class Reporter {
     return lease;
   }
 
-  /** Writes all keys of the report, the secret paths first. Deletes old versions that no process has. */
-  async #publish({
-    schema,
-    layers,
-    version,
-    lease,
-    key,
-    text,
-  }: VersionRecord & Record<'version' | 'key' | 'text', string> & { lease: Lease }): Promise<bigint> {
-    const { client, validator } = this.#init;
+  /** Writes the marks of the secrets and the version, unless the store has them. */
+  async #publishChanged(version: string, description: VersionRecord): Promise<void> {
+    const { client, names } = this.#init;
+    const options = { signal: this.#life.signal };
+    await this.#markSecrets();
+    const key = prefixBelow('schema', names.slice(0, 2)) + version;
+    const { kvs } = await client.list(key, options);
+    // The record begins with the process that has written it.
+    if (kvs[0]?.value.endsWith(JSON.stringify(description).slice(1)) === true) return;
+    await client.put(key, JSON.stringify({ ...processOf(client), ...description }), options);
+    await this.#deleteOldVersions();
+  }
+
+  async #markSecrets(): Promise<void> {
+    const { client, validator, isBare } = this.#init;
     const names = this.#init.names.slice(0, 2);
     const options = { signal: this.#life.signal };
-    const always = { targets: [], since: 0n, existing: [] };
-    const secrets = new Map(validator.secretPaths.map((path) => [secretKeyOf(names, path), '']));
-    if (secrets.size > 0) await etcdStore(client).write(secrets, always, options);
-    const versions = prefixBelow('schema', names);
+    const missing = new Map(validator.secretPaths.map((path) => [secretKeyOf(names, path), '']));
+    if (isBare && missing.size > 0)
+      for (const { key } of (await client.list(prefix(prefixBelow('secret', names)), options)).kvs) missing.delete(key);
+    if (missing.size > 0) await etcdStore(client).write(missing, always, options);
+    this.#areSecretsMarked = true;
+  }
+
+  /** Writes the keys of the process. A full report writes the secret paths first, and its version too. */
+  async #publish(report: { description: VersionRecord; version: string; text: string; lease: Lease }): Promise<bigint> {
+    const { description, version, text, lease } = report;
+    const { client, names, isBare } = this.#init;
+    const key = this.#key;
+    const options = { signal: this.#life.signal };
+    if (!isBare) await this.#markSecrets();
+    const ofVersion = put(prefixBelow('schema', names.slice(0, 2)) + version, JSON.stringify({ ...processOf(client), ...description }));
     const before = await client.list(key, { ...options, countOnly: true });
     const { succeeded, revision, responses } = await client
       .txn()
       .if(keyOf(key).modRevision.lessThan(before.revision + 1n))
       .then(
-        put(versions + version, JSON.stringify({ ...processOf(client), schema, layers })),
-        put(key + layersSuffix, JSON.stringify(layers), { lease }),
+        ...(isBare ? [] : [ofVersion]),
+        put(key + layersSuffix, JSON.stringify(description.layers), { lease }),
         put(key, text, { lease }),
         get(key),
       )
       .commit(options);
     // A late copy of an earlier request has changed the key since it was read.
-    if (!succeeded) return await this.#publish({ schema, layers, version, lease, key, text });
-    this.#createdAt = (responses[3] as KeyValue).createRevision;
+    if (!succeeded) return await this.#publish(report);
+    this.#createdAt = (responses.at(-1) as KeyValue).createRevision;
+    if (isBare) return revision;
     void this.#participant.onCreated();
+    await this.#deleteOldVersions();
+    return revision;
+  }
+
+  /** Keeps the latest versions, and those that a process has. */
+  async #deleteOldVersions(): Promise<void> {
+    const { client } = this.#init;
+    const names = this.#init.names.slice(0, 2);
+    const options = { signal: this.#life.signal };
+    const versions = prefixBelow('schema', names);
     const { kvs } = await client.list(prefix(versions), { ...options, keysOnly: true, sort: { by: 'modRevision', order: 'descend' } });
-    if (kvs.length <= versionsMax) return revision;
+    if (kvs.length <= versionsMax) return;
     const [report] = reportsIn((await client.list(prefix(prefixBelow('process', names)), options)).kvs, []);
     const running = new Set(report?.processes.map((one) => versions + one.version));
     for (const old of kvs.slice(versionsMax).filter((one) => !running.has(one.key)))
       await etcdStore(client).write(new Map([[old.key, undefined]]), { ...always, targets: [old.key], since: old.modRevision }, options);
-    return revision;
   }
 
   #describe(): VersionRecord {
@@ -300,7 +347,7 @@ export class Reporter {
       schema = null;
       layers = [];
     }
-    return { schema, layers };
+    return { schema, layers, isBare: this.#init.isBare || undefined };
   }
 
   #fail(error: unknown): void {
@@ -310,11 +357,18 @@ export class Reporter {
     this.#overdue.set(isTemporary);
     const prefixes = ['secret', 'schema', 'process'].map((kind) => prefixBelow(kind, this.#init.names.slice(0, 2)));
     if (isConclaveError(error, 'permission-denied')) this.#warn(`grant the user read and write permission for ${prefixes.join(', ')}`);
-    else if (!isTemporary) this.#warn('the store refuses it: remove the cause, or the option report');
+    else if (!isTemporary) this.#warn('the store refuses it: remove the cause, or pass report: false');
+    const { client, names, isBare, declaresSecrets } = this.#init;
+    if (isBare && declaresSecrets && !isTemporary && !this.#areSecretsMarked)
+      client.runtime.log.warn(
+        { code: 'CONCLAVE_NOT_REPORTED', err: error },
+        `the secrets of ${names[1]} cannot be marked, so the command, the dashboard and the journal may show them: grant the user read and write permission for ${prefixes[0]}, or mark them with conclave config set --secret and pass report: false`,
+      );
   }
 
   #warn(cause: string): void {
-    const { client, names } = this.#init;
+    const { client, names, isBare } = this.#init;
+    if (isBare) return;
     client.runtime.log.warn(
       { code: 'CONCLAVE_NOT_REPORTED', err: this.#lastError },
       `the report of the settings of ${names[1]} is incomplete; ${cause}`,
@@ -322,7 +376,8 @@ export class Reporter {
   }
 
   #setReported(isReported: boolean): void {
-    this.#init.active.state.update({ isReported });
+    const { active, isBare } = this.#init;
+    if (isReported || !isBare || active.state.value.isReported) active.state.update({ isReported });
   }
 
   #woken(): Promise<void> {

@@ -24,7 +24,7 @@ export interface ConfigState {
   readonly isSynced: boolean;
   /** Settings that are not in use: invalid ones in the store, and those that the schema drops or replaces. */
   readonly issues: readonly ConfigIssue[];
-  /** With the option `report`: true while the store has the report of this process. Otherwise missing. */
+  /** True while the store has the report of this process, by default from 5 s after the start. Otherwise false or missing. */
   readonly isReported?: boolean;
 }
 

@@ -47,9 +47,10 @@ export function rewritten(
   return Object.fromEntries(entries.filter(([, inner]) => inner !== undefined));
 }
 
-/** Returns the defaults that a schema fills into a value. */
+/** Returns the defaults that a schema fills into a value. One that is not reported has the value undefined. */
 export function defaultsFor(node: unknown, value: unknown, path: Path): readonly Pick<Setting, 'path' | 'value'>[] {
-  if (value === undefined) return [{ path, value: valueAt(node, ['default']) }].filter((one) => one.value !== undefined);
+  if (value === undefined)
+    return [{ path, value: valueAt(node, ['default']) }].filter((one) => one.value !== undefined || valueAt(node, ['hasDefault']) === true);
   const properties = valueAt(node, ['properties']);
   if (!isPlain(value) || !isPlain(properties)) return [];
   return Object.entries(properties).flatMap(([name, part]) => defaultsFor(part, valueAt(value, [name]), [...path, name]));

@@ -93,8 +93,10 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
   const denial = denied.length === 0 ? undefined : `the user lacks read permission for ${denied.join(', ')}`;
   const services: CheckedService[] = [];
   const schemas: JsonSchema[] = [];
+  /** Schemas that were reported by default and that no process has. They may be those of scripts, so they refuse nothing. */
+  const idle: JsonSchema[] = [];
   for (const report of reports.values()) {
-    const { names, versions } = report;
+    const { names, versions, processes } = report;
     for (const [version, variants] of variantsOf(report, comparison)) {
       const add = (result: CheckedService['result'], issues: readonly SettingIssue[]): void =>
         void services.push({ environment: names[0], service: names[1], version, result, issues });
@@ -108,6 +110,12 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
       if (typeof found === 'string') {
         add('unchecked', [{ path: '', reason: found }]);
         problems.push(unusable(reported, found));
+      } else if (reported.isBare === true && processes.length === 0) {
+        const objections = found.map(({ path, reason }) => `${path || 'all settings'}: ${reason}`).join('; ');
+        if (found.length === 0) add('valid', []);
+        else
+          add('unchecked', [{ path: '', reason: `no process reports now, and the last schema would refuse the change (${objections})` }]);
+        idle.push(reported.schema);
       } else {
         add(found.length === 0 ? 'valid' : 'invalid', found);
         schemas.push(reported.schema);
@@ -120,12 +128,14 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
     (unchecked && `${unchecked.service} in ${unchecked.environment}: ${unchecked.issues[0]?.reason}`) ??
     (services.length === 0 ? 'no service that reads the layer has reported' : undefined);
   const written = after.upTo(place.names).filter(({ key = '' }) => writes.has(key));
-  const lacking = schemas.length === 0 ? [] : unknownPaths(written, schemas);
+  const unheard = schemas.length + idle.length === 0 ? [] : unknownPaths(written, [...schemas, ...idle]);
+  const lacking =
+    schemas.length === 0 ? unheard : unknownPaths(written, schemas).filter(({ path }) => unheard.some((one) => one.path === path));
   if (allowsNew) for (const { path, meant } of lacking) proposal.onNewPath?.(path, meant);
   const unknown = allowsNew ? [] : lacking;
   // A path without a similar name is an error only if every service that reads the layer was checked.
   const knowsAllReaders = whyIncomplete === undefined && (place.names.length >= 2 || proposal.hasNoOtherReaders === true);
-  const misspelt = unknown.filter(({ meant }) => meant !== undefined || knowsAllReaders);
+  const misspelt = unknown.filter(({ meant }) => schemas.length > 0 && (meant !== undefined || knowsAllReaders));
   const issues = [
     ...misspelt.map(({ path, reason }) => ({ path, reason })),
     ...services.flatMap((one) => (one.result === 'invalid' ? one.issues : [])),
@@ -160,9 +170,9 @@ function variantsOf(
 ): ReadonlyMap<string | null, readonly Variant[]> {
   const [, , instance] = place.names;
   const own = processes.filter((one) => (instance ?? one.instance) === one.instance);
+  const latest = [versions.find(({ isBare }) => !isBare) ?? versions[0] ?? []].flat();
   // An instance that does not run is checked with the local layers of the other processes.
-  const samples =
-    own.length > 0 ? own : (processes.length > 0 ? processes : versions.slice(0, 1)).map((one) => ({ ...one, instance: instance ?? null }));
+  const samples = own.length > 0 ? own : (processes.length > 0 ? processes : latest).map((one) => ({ ...one, instance: instance ?? null }));
   const found = new Map<string | null, Map<string, Variant>>(samples.length === 0 ? [[null, new Map()]] : []);
   for (const { version, layers, instance: name } of samples) {
     const variant = { layers, names: name !== null && (name === instance || after.has([...names, name])) ? [...names, name] : names };

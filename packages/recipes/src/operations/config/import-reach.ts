@@ -52,7 +52,8 @@ export async function adviceWithoutReports(client: Namespace, place: LayerAddres
   });
   const running = reportsIn(kvs, []).filter(({ names, processes }) => processes.length > 0 && names[1] === (service ?? names[1]));
   const others = [...new Set(running.map(({ names }) => names[0]))];
-  if (others.length === 0 || others.includes(environment ?? '')) return 'run the service with the option report';
+  if (others.length === 0 || others.includes(environment ?? ''))
+    return 'run the service for 5 s, with a role that may report and without report: false';
   return `the processes that report have the environment ${listed(others)}, so check the environment of ${subjectOf(place)}`;
 }
 

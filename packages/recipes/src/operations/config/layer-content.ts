@@ -80,7 +80,7 @@ export class LayerContent {
   get unknownSecrets(): readonly string[] {
     if (this.#reports.some(({ versions, processes }) => versions.length + processes.length > 0)) return [];
     return [
-      `no process has reported which settings of ${subjectOf(this.place)} are secret, so a secret may be taken for an ordinary value: look through the result, or start the service with the option report`,
+      `no process has reported which settings of ${subjectOf(this.place)} are secret, so a secret may be taken for an ordinary value: look through the result, or start the service once without report: false`,
     ];
   }
 

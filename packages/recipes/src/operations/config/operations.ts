@@ -138,8 +138,8 @@ const serviceList = new NamedList<Directory>('config', 'a service', (selection) 
 const firstAnswerMs = 2_000;
 
 /**
- * Settings of all services, without their code. A check needs the option `report` of `config`, and so does the progress of a
- * change. Every method rejects with `invalid-argument` for an unknown name that resembles a known one.
+ * Settings of all services, without their code. A check needs the reports that `config` writes by default, and so does the progress
+ * of a change. Every method rejects with `invalid-argument` for an unknown name that resembles a known one.
  *
  * @example
  * ```ts

@@ -215,7 +215,9 @@ export class Overview {
       return { settings: given, issues: [] };
     }
     const unknown = { layer: 'schema', key: undefined, revision: undefined, by: undefined } as const;
-    const defaults = defaultsFor(version.schema, merged(reading.settings), []).map((one) => ({ ...unknown, ...one }));
+    const defaults = defaultsFor(version.schema, merged(reading.settings), []).map(
+      (one): Shown => ({ ...unknown, ...one, ...(one.value === undefined && { value: unknownValue, hidden: 'not-reported' }) }),
+    );
     const issues = (reading.issues ?? []).map(({ path, message, hint }) => ({ path: textOf(path), reason: message || (hint ?? '') }));
     return { settings: [...defaults, ...reading.settings], issues };
   }

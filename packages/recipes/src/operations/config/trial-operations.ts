@@ -41,7 +41,7 @@ const endTable = new OperationTable<TrialEndOptions>('the end of a trial', {
 
 /**
  * Tries a change of settings on a few processes of a service first, and writes it only after every stage has passed. The processes
- * need the option `report` of `config`. `config.get` and `config.why` show a trial to everybody, as `trial`.
+ * need the option `report: true` of `config`. `config.get` and `config.why` show a trial to everybody, as `trial`.
  *
  * @example
  * ```ts
