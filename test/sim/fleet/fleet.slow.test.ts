@@ -271,7 +271,7 @@ const cases: readonly Case[] = [
     requests: 6,
     eventsEach: 3,
     async run(fleet) {
-      const [first] = await fleet.each((client) => config(client, 'shop', settings));
+      const [first] = await fleet.each((client) => config(client, 'shop', { ...settings, report: false }));
       return await fleet.count(async () => await first?.set('limit', 2, { layer: 'service' }));
     },
   },

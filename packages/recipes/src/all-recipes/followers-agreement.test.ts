@@ -82,7 +82,7 @@ test.each(seeds)('a deploy that changes the rule of one setting keeps all others
   const client = await c.client();
   const changes = changesOf(client, random);
   const evidence = [{}, { report: true }, { cache: join(dir.path, 'settings') }][seed % 3];
-  const open = (own: typeof schema) => c.run(config(client, 'cart', { schema: own, ...evidence }));
+  const open = (own: typeof schema) => c.run(config(client, 'cart', { schema: own, atomic: false, ...evidence }));
   const othersOf = ({ value }: { value: object }) => ({ ...value, amount: undefined });
   for (let round = 0; round < 3; round++) {
     const old = await open(schema);

@@ -36,7 +36,10 @@ async function write(values: object): Promise<void> {
   await c.advance(300);
 }
 
-async function open(options: Partial<ConfigOptions> = {}, own = client): Promise<Config<unknown>> {
+/** Opens a process that shows a split instead of rejecting, and leaves no evidence unless asked to. */
+const open = (options: Partial<ConfigOptions> = {}, own = client) => start({ atomic: false, report: false, ...options }, own);
+
+async function start(options: Partial<ConfigOptions> = {}, own = client): Promise<Config<unknown>> {
   const settings = await c.run(config(own, 'cart', { schema: strict, defaults, ...options }));
   await c.advance(300);
   return settings;
@@ -246,13 +249,79 @@ describe('after a price of 10 EUR', () => {
     expect(calls).toBeLessThanOrEqual(15);
   });
 
-  describe('with the option atomic', () => {
+  describe('by default', () => {
+    const critical = async () =>
+      (await c.run(operations(client).doctor.check())).findings
+        .filter(({ code }) => code === 'setting-stops-start')
+        .map((one) => one.severity);
+    const lasting = async () =>
+      (await c.run(client.list(prefix('conclave/config/1/process/default/cart/.')))).kvs.map(({ value }) => value);
+
+    test.each([
+      [[yen]],
+      [[{ currency: 'YEN' }]],
+      [[{ amount: undefined, currency: 'YEN' }]],
+      [[yen, { currency: 'JPY' }]],
+      [[yen, { amount: 1_700, currency: 'JPY' }]],
+    ])('the refusal of %j outlasts its process, restarts and a compaction', async (changes) => {
+      let running = await start();
+      for (const change of [...changes, { other: 1 }]) await write(change);
+      for (let restart = 0; restart < 3; restart++) {
+        await c.run(running.close());
+        expect(await critical()).toEqual([]);
+        running = await start();
+        expect(running.value).toEqual({ amount: 10, currency: 'EUR', other: 1 });
+        await c.advance(6_000);
+        await c.compact();
+      }
+      await write({ amount: 12, currency: 'USD' });
+      expect(await lasting()).toEqual([]);
+    });
+
+    test('a refusal keeps no secret, so the doctor is critical once the history has lost it', async () => {
+      const options = { secret: ['amount'] } as Partial<ConfigOptions>;
+      const first = await start(options);
+      for (const change of [yen, { other: 1 }]) await write(change);
+      await c.run(first.close());
+      expect((await lasting()).join()).not.toContain('"value":"10"');
+      await c.run((await start(options)).close());
+      expect(await critical()).toEqual([]);
+      await c.compact();
+      expect(await critical()).toEqual(['critical']);
+      await expect(start(options)).rejects.toMatchObject({ code: 'invalid-value' });
+    });
+
+    test.each([true, false])('the doctor is critical while a change stops a start (schema known: %s)', async (isKnown) => {
+      if (isKnown) await c.run((await start()).close());
+      await write(yen);
+      expect(await critical()).toEqual(isKnown ? ['critical'] : []);
+      await expect(start()).rejects.toThrow('pass atomic: false');
+      expect(await critical()).toEqual(['critical']);
+      await write({ currency: 'EUR' });
+      expect(await critical()).toEqual([]);
+      expect(priceOf(await start())).toBe('1600 EUR');
+      await c.advance(6_000);
+      expect(await lasting()).toEqual([]);
+    });
+
+    test('a lazy process that refuses the store is never synced, and takes no later change', async () => {
+      await write(yen);
+      const settings = await c.run(config(client, 'cart', { schema: strict, defaults: { amount: 1, currency: 'USD' }, lazy: true }));
+      const states = c.record(settings.status());
+      await c.advance(300);
+      await write({ other: 1 });
+      expect(settings.value).toEqual(defaults);
+      expect(states.values).not.toContainEqual(expect.objectContaining({ isSynced: true }));
+      await write({ currency: 'EUR' });
+      expect(settings.state.isSynced).toBe(true);
+    });
+
     test.each([false, true])('a process does not start with part of a change (cache: %s)', async (hasCache) => {
       using dir = new ScratchDir('recovery');
-      const options = { atomic: true, cache: hasCache ? join(dir.path, 'cache.json') : undefined };
+      const options = { atomic: undefined, cache: hasCache ? join(dir.path, 'cache.json') : undefined };
       await c.run((await open(options)).close());
       await write(yen);
-      const error = { code: 'invalid-value', message: expect.stringMatching(/currency.*atomic.*\(amount\)/) };
+      const error = { code: 'invalid-value', message: expect.stringMatching(/currency.*\(amount\).*atomic: false/) };
       await expect(open(options)).rejects.toMatchObject(error);
       await c.compact();
       await expect(open(options)).rejects.toMatchObject(error);
@@ -265,12 +334,12 @@ describe('after a price of 10 EUR', () => {
     ])('a process starts beside %s', async (_, change, report) => {
       await open({ report });
       await write(change);
-      expect(priceOf(await open({ atomic: true }))).toBe('10 EUR');
+      expect(priceOf(await start())).toBe('10 EUR');
     });
 
     test('a lazy process keeps its settings until the change is corrected', async () => {
       await write(yen);
-      const settings = await open({ atomic: true, lazy: true });
+      const settings = await start({ lazy: true });
       expect(priceOf(settings)).toBe('1 USD');
       expect(settings.state.issues).toMatchObject([{ path: 'currency' }]);
       await write({ currency: 'EUR' });

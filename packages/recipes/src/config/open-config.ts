@@ -98,7 +98,7 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   readonly cache?: string | undefined;
   /**
    * Rejects with `invalid-value` rather than start with only the valid settings of a transaction. A process that has already started,
-   * with `lazy` or from its cache, keeps its settings instead. Default: false, so that it uses them and warns.
+   * with `lazy` or from its cache, keeps its settings instead, and is not synced. With false, it uses the valid settings and warns. Default: true.
    */
   readonly atomic?: boolean | undefined;
   /** Paths of secret values, which are omitted from errors, logs, the history and the journal. Default: none. */
@@ -182,7 +182,8 @@ async function openConfig<Schema extends StandardSchemaV1>(
     secret: (options.secret ?? []).map(namesOf),
   });
   const onRejected = (count: number): void => context?.metrics?.settingsRejected?.(service, count);
-  const active = new ActiveSettings({ service, layout, validator, runtime, onRejected, isAtomic: options.atomic === true });
+  const isAtomic = options.atomic !== false;
+  const active = new ActiveSettings({ service, layout, validator, runtime, onRejected, isAtomic });
   const verdicts = new Verdicts();
   const jsonSchema = typeof report === 'object' ? report.jsonSchema : undefined;
   const reporter =
@@ -196,6 +197,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
           schema,
           jsonSchema,
           verify: options.verify,
+          isAtomic,
           isBare: report === undefined,
           declaresSecrets: (options.secret ?? []).length > 0,
         })
@@ -215,6 +217,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
           verdicts,
           readWitnesses: (stored) => readWitnesses(namespace, names, stored),
           onDecided: (revision) => reporter?.decided(revision),
+          onStop: ({ settings }, revision) => (settings.length > 0 ? reporter?.refusals.stoppedBy(settings, revision) : undefined),
           onEnd: () => void close(),
         })
       : undefined;

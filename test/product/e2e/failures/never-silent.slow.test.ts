@@ -272,7 +272,7 @@ const table: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     schedule: 'does not run; warns STORE_UNAVAILABLE',
     register: 'call rejects deadline-exceeded; warns STORE_UNAVAILABLE; warns NOT_REGISTERED',
     discover: '1 listed; call works; warns STORE_UNAVAILABLE; warns NOT_SYNCED',
-    config: 'not synced, 0 issues; call rejects unavailable; warns STORE_UNAVAILABLE; warns NOT_SYNCED',
+    config: 'not synced, 0 issues; call rejects unavailable; warns NOT_SYNCED; warns STORE_UNAVAILABLE',
     flags: 'not synced, 0 issues; call rejects unavailable; warns STORE_UNAVAILABLE; warns NOT_SYNCED',
   },
   'a store that is down for 5 s': {

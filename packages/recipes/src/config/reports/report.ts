@@ -47,6 +47,8 @@ export interface VersionRecord {
   readonly layers: readonly LocalValue[];
   /** Set if it was reported by default. It then has no values, and may be that of a script, so it binds only while a process has it. */
   readonly isBare?: boolean | undefined;
+  /** Set if its processes do not start with part of a transaction. Missing up to 0.8.0. */
+  readonly isAtomic?: boolean | undefined;
 }
 
 /** Content of the key `process/<environment>/<service>/<id>`, on a lease. The key `…/layers` has its list of {@link LocalValue}. */
@@ -158,9 +160,9 @@ function parseOnce<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) =
 }
 
 function toVersion(json: unknown): Omit<ReportedVersion, 'version' | 'key'> {
-  const { schema, layers, isBare } = Object(json);
+  const { schema, layers, isBare, isAtomic } = Object(json);
   if (schema !== null && !isPlain(schema)) throw new TypeError('the report of a version needs a schema, as an object or null');
-  return { schema, layers: toLayers(layers), isBare: isBare === true, process: processIn(json) };
+  return { schema, layers: toLayers(layers), isBare: isBare === true, isAtomic: isAtomic === true, process: processIn(json) };
 }
 
 function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'layers'> {

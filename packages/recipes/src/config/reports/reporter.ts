@@ -23,6 +23,7 @@ import { type JsonSchema, jsonSchemaOf } from '../validation/json-schema.ts';
 import type { SchemaValidator } from '../validation/schema-validator.ts';
 import { Participant, type Verify } from './participant.ts';
 import { Redaction } from './redaction.ts';
+import { RefusalKeeper } from './refusal-keeper.ts';
 import { layersSuffix, type ProcessRecord, type Refusal, refusalsMax, reportsIn, type VersionRecord } from './report.ts';
 
 /** Time for which the report of a crashed process remains. */
@@ -53,6 +54,7 @@ export interface ReporterInit {
   readonly verify: Verify<unknown> | undefined;
   /** Set without the option `report`. The process then publishes no value, takes part in no trial, and gives up quietly. */
   readonly isBare: boolean;
+  readonly isAtomic: boolean;
   /** Set if the option `secret` names a path. */
   readonly declaresSecrets: boolean;
 }
@@ -73,6 +75,7 @@ export class Reporter {
   readonly #participant: Participant;
   readonly #redaction: Redaction;
   readonly #overdue: Overdue;
+  readonly refusals: RefusalKeeper;
   #refused = new Map<string, RefusedKey>();
   /** Refusals whose keys were changed again, newest first. */
   #past: readonly Refusal[] = [];
@@ -94,6 +97,7 @@ export class Reporter {
     this.#key = prefixBelow('process', names.slice(0, 2)) + id;
     const redaction = new Redaction(init.validator.secretPaths, isBare);
     this.#redaction = redaction;
+    this.refusals = new RefusalKeeper(init, this.#life.signal);
     this.#participant = new Participant({
       client,
       names,
@@ -183,6 +187,11 @@ export class Reporter {
     }
     const replaced = [...before].filter(([key, { written }]) => actual.get(key)?.revision !== written);
     this.#past = distinct([...replaced.map(([, one]) => ({ ...one, isOpen: false })), ...this.#past]);
+    const refused = [...this.#refused].map(([key, one]) => [key, one.revision] as const);
+    this.refusals.update(
+      BigInt(revision),
+      refused.filter(([, at]) => this.#init.verdicts.isRefused(BigInt(at))),
+    );
     this.#acceptance = {
       revision: `${revision}`,
       firstRevision: this.#acceptance?.firstRevision ?? `${revision}`,
@@ -214,6 +223,7 @@ export class Reporter {
       return JSON.stringify({ ...processOf(client), instance: names[2], version, since, ...this.#acceptance, ...trials });
     };
     this.#record = record;
+    let isCleaned = false;
     while (!signal.aborted && this.#acceptance === undefined) await this.#woken();
     while (!signal.aborted) {
       try {
@@ -229,6 +239,8 @@ export class Reporter {
         let writtenAt = await this.#publish({ description, version, lease, text });
         this.#overdue.set(false);
         if (!signal.aborted) this.#setReported(true);
+        if (!isCleaned) this.refusals.clean();
+        isCleaned = true;
         while (!signal.aborted && lease.state === 'held' && this.#createdAt !== undefined) {
           if (text === record()) await this.#woken();
           else {
@@ -347,7 +359,7 @@ export class Reporter {
       schema = null;
       layers = [];
     }
-    return { schema, layers, isBare: this.#init.isBare || undefined };
+    return { schema, layers, isBare: this.#init.isBare || undefined, isAtomic: this.#init.isAtomic };
   }
 
   #fail(error: unknown): void {

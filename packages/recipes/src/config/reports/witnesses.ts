@@ -1,11 +1,12 @@
 import { isConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
-import { isAuthorKey, isSameWrite, locate, pathIn, prefixBelow, type Stored } from '../storage/layout.ts';
+import { refusedChangesIn, withoutRefused } from '../storage/lasting-refusals.ts';
+import { isAuthorKey, isSameWrite, Layout, locate, pathIn, prefixBelow, type Stored } from '../storage/layout.ts';
 import type { Witnesses } from '../storage/verdicts.ts';
 import { areRelated } from '../values/setting.ts';
 import { type ReportedProcess, refusalsMax, reportsIn } from './report.ts';
 
 /**
- * Reads how the running processes of a service have decided. Resolves with undefined if the store does not answer.
+ * Reads how the processes of a service have decided. Resolves with undefined if the store does not answer.
  *
  * @param stored - present content of the layers
  */
@@ -19,8 +20,12 @@ export async function readWitnesses(client: Namespace, names: readonly string[],
   const [reports, instances = []] = await Promise.all([read('process'), read('instance')]);
   if (reports === undefined) return undefined;
   const all = reportsIn(reports, [])[0]?.processes ?? [];
+  const { prefixes } = new Layout(names);
+  const recorded = refusedChangesIn(reports, names).filter(({ key }) => prefixes.some((start) => key.startsWith(start)));
+  const lasting = recorded.map(({ revision }) => BigInt(revision));
   return {
-    refused: all.flatMap((one) => refusedBy(one, false)),
+    refused: [...lasting, ...all.flatMap((one) => refusedBy(one, false))],
+    used: withoutRefused(stored, recorded),
     verdictOn({ revision, changes, issues }) {
       const isForInstance = [...changes.keys()].some((key) => locate(key)?.place.layer === 'instance');
       const isReplaced = ![...changes].some(([key, one]) => !isAuthorKey(key) && isSameWrite(one, stored.get(key)));
@@ -32,7 +37,7 @@ export async function readWitnesses(client: Namespace, names: readonly string[],
       );
       if (users.some((one) => ranAt(one, revision)) || processes.some((one) => one.verdicts?.get(revision) === 'accepted'))
         return 'accepted';
-      if (processes.some((one) => refusedBy(one, isReplaced).includes(revision))) return 'refused';
+      if (lasting.includes(revision) || processes.some((one) => refusedBy(one, isReplaced).includes(revision))) return 'refused';
       return users.some(({ refusals }) => !refusals.some(({ isOpen }) => isOpen)) ? 'used' : undefined;
     },
   };

@@ -6,7 +6,7 @@ import { byKey, type Layout, type Stored, type StoredKey, toStoredKey, withChang
 import { StorePast } from '../storage/store-past.ts';
 import { isTrialKey } from '../storage/trial-record.ts';
 import type { Verdicts, Witnesses } from '../storage/verdicts.ts';
-import type { ActiveSettings } from '../validation/active-settings.ts';
+import type { ActiveSettings, Stop } from '../validation/active-settings.ts';
 import { type Refused, refusal } from '../validation/schema-validator.ts';
 
 /** Time for which a write waits for the first view, after a start without the store. */
@@ -22,6 +22,8 @@ export interface StoreFollowerInit<T> {
   readWitnesses(stored: Stored): Promise<Witnesses | undefined>;
   /** Called when all changes up to a revision are accepted or refused. */
   onDecided(revision: bigint): void;
+  /** Called if the process cannot start with the content at a revision. */
+  onStop(stop: Stop, revision: bigint): Promise<void> | undefined;
   /** Called when the client was closed, or the signal of the start was aborted. */
   onEnd(): void;
 }
@@ -66,7 +68,7 @@ export class StoreFollower<T> {
       onSynced: (isSynced) => {
         // A caller that waits for `isSynced` must find the changes that it has missed.
         this.#isCatchingUp = isSynced && this.#isDeciding;
-        init.active.setSynced(isSynced && !this.#isCatchingUp);
+        init.active.setSynced(isSynced && !this.#isCatchingUp && init.active.hasLoaded);
         this.#wake();
       },
       onEnd: init.onEnd,
@@ -110,8 +112,9 @@ export class StoreFollower<T> {
   /** Takes note of new content of the secret files, which may have put refused changes into use. */
   onSecretFiles(): void {
     const { active, verdicts } = this.#init;
-    if (this.#resilientView.view === undefined || this.#work !== undefined) return;
+    if (this.#resilientView.view === undefined || this.#work !== undefined || !active.hasLoaded) return;
     verdicts.update(active);
+    this.#updateSynced();
     this.#save();
   }
 
@@ -144,8 +147,16 @@ export class StoreFollower<T> {
     const { client, layout, active, verdicts, readWitnesses } = this.#init;
     const past = new StorePast(client, layout, { revision, stored });
     const refused = await active.begin(past, async () => verdicts.evidence(active, await readWitnesses(stored)));
-    verdicts.update(active);
+    if (refused !== undefined) await this.#init.onStop(refused, revision);
+    else verdicts.update(active);
+    this.#updateSynced();
     return refused;
+  }
+
+  #updateSynced(): void {
+    const { active } = this.#init;
+    const { view, signal } = this.#resilientView;
+    active.setSynced(!signal.aborted && view?.state.state === 'synced' && !this.#isCatchingUp && active.hasLoaded);
   }
 
   #onChange(view: View, change: ViewChange | ViewResync): void {
@@ -170,8 +181,8 @@ export class StoreFollower<T> {
     const { active, verdicts } = this.#init;
     while (this.#undecided[0]?.isComplete === true && this.#resilientView.view === view && !isOver(view)) {
       const { revision, isResync, changes } = this.#undecided.shift() as Received;
-      // A resync can combine many changes. One invalid setting must not block the others.
-      if (isResync) await this.#begin(withChanges(active.actual, changes), revision);
+      // A resync can combine many changes. One invalid setting must not block the others. Nor may a change be laid over nothing.
+      if (isResync || !active.hasLoaded) await this.#begin(withChanges(active.actual, changes), revision);
       else {
         await active.decide(changes);
         verdicts.update(active, { revision, changes });
@@ -184,7 +195,7 @@ export class StoreFollower<T> {
     this.#isDeciding = this.#undecided.length > 0;
     if (this.#isCatchingUp && !this.#isDeciding) {
       this.#isCatchingUp = false;
-      active.setSynced(view.state.state === 'synced');
+      this.#updateSynced();
     }
   }
 
@@ -210,7 +221,7 @@ export class StoreFollower<T> {
 
   #save(): void {
     const { cache, active, client, layout, verdicts } = this.#init;
-    if (cache === undefined || active.accepted === undefined) return;
+    if (cache === undefined || !active.hasLoaded) return;
     const lasting = [...active.inUse.values()].filter(({ key }) => !isTrialKey(key));
     const keys = lasting.map(({ key, value, revision = 0n }) => ({ key, value, modRevision: revision }));
     const text = writeKeys(layout.prefixOf('service'), keys, { verdicts });

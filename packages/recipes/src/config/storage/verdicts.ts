@@ -20,6 +20,8 @@ export interface InvalidChange {
 export interface Witnesses {
   /** Revisions that some process knows to have been refused. */
   readonly refused: readonly bigint[];
+  /** Content that the refusing processes have used, if their lasting refusals tell it. */
+  readonly used: Stored | undefined;
   /** Returns `used` if there is no verdict, and a process that has started later uses the whole transaction. */
   verdictOn(change: InvalidChange): 'accepted' | 'refused' | 'used' | undefined;
 }
@@ -28,6 +30,8 @@ export interface Witnesses {
 export interface Evidence {
   /** Revisions with a recorded refusal. */
   readonly refused: readonly bigint[];
+  /** Content without these transactions, which stands in for a compacted history. */
+  readonly used: Stored | undefined;
   /** Set if other transactions can count as refused too. */
   readonly isAssuming: boolean;
   wasRefused(change: InvalidChange): boolean;
@@ -88,6 +92,7 @@ export class Verdicts {
     };
     return {
       isAssuming,
+      used: witnesses?.used,
       refused: [...new Set([...own, ...(witnesses?.refused ?? [])])],
       wasRefused: (change) => {
         const verdict = decide(change);
@@ -95,6 +100,10 @@ export class Verdicts {
         return verdict === 'refused' || verdict === 'assumed';
       },
     };
+  }
+
+  isRefused(revision: bigint): boolean {
+    return this.#known.get(revision) === 'refused';
   }
 
   toJSON(): Record<string, Verdict> {

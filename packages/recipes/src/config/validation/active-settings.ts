@@ -7,7 +7,7 @@ import type { StorePast } from '../storage/store-past.ts';
 import type { TrialRecord } from '../storage/trial-record.ts';
 import type { Evidence } from '../storage/verdicts.ts';
 import { type Setting, valueAt } from '../values/setting.ts';
-import { blame, Recovery } from './recovery.ts';
+import { blame, type Recovered, Recovery } from './recovery.ts';
 import {
   type Accepted,
   type ConfigIssue,
@@ -20,12 +20,18 @@ import {
 
 /** State of a configuration. */
 export interface ConfigState {
-  /** True while the settings are up to date with the store. Otherwise they are the last known ones. */
+  /** True while the settings are up to date with the store. Otherwise they are the last known ones. Stays false in a process that has started without the store and refuses its content. */
   readonly isSynced: boolean;
   /** Settings that are not in use: invalid ones in the store, and those that the schema drops or replaces. */
   readonly issues: readonly ConfigIssue[];
   /** True while the store has the report of this process, by default from 5 s after the start. Otherwise false or missing. */
   readonly isReported?: boolean;
+}
+
+/** Reason why a process cannot start with the content of the store. */
+export interface Stop extends Refused {
+  /** Stored settings that are to blame. Empty if other layers are. */
+  readonly settings: readonly Setting[];
 }
 
 /** Lays the values of a trial over those of the store. */
@@ -67,6 +73,8 @@ export class ActiveSettings<T> {
   readonly #deciding = new Gate(1);
   /** Valid settings without the values of a trial. */
   #untried: Accepted<T> | undefined;
+  /** Set once the process has taken its settings from the store, and not only from the cache or the other layers. */
+  hasLoaded = false;
   /** Set if the process reports. */
   trialLayer: TrialLayer<T> | undefined;
   /** Valid settings in use; undefined before the first ones. */
@@ -103,7 +111,7 @@ export class ActiveSettings<T> {
   }
 
   /** Starts with the whole content of the store, or with its valid part. Resolves with the issues if the process cannot start. */
-  begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Refused | undefined> {
+  begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Stop | undefined> {
     return this.#deciding.pass(() => this.#begin(past, readEvidence));
   }
 
@@ -120,10 +128,10 @@ export class ActiveSettings<T> {
   updateSecretFiles(mounted: readonly Setting[], unreadable: readonly RefusedSetting[], onDecided: () => void): Promise<void> {
     const { layout, validator, runtime, service } = this.#init;
     return this.#deciding.pass(async () => {
+      const wasRefusing = this.#actual !== this.#inUse;
       let result = await validator.validate(layout.settingsOf(this.#inUse), mounted);
       // A refused change in the store may have waited for the new content.
-      if (result.issues !== undefined && this.#actual !== this.#inUse)
-        result = await validator.validate(layout.settingsOf(this.#actual), mounted);
+      if (result.issues !== undefined && wasRefusing) result = await validator.validate(layout.settingsOf(this.#actual), mounted);
       if (result.issues === undefined) validator.mounted = mounted;
       this.#unusedFiles = [...unreadable, ...(result.issues ?? [])];
       if (this.#unusedFiles.length > 0)
@@ -132,34 +140,48 @@ export class ActiveSettings<T> {
           `${service} keeps the previous content of its secret files until they are corrected: ${sentenceOf(this.#unusedFiles)}`,
         );
       await this.#decide(new Map());
+      this.hasLoaded ||= wasRefusing && this.#actual === this.#inUse;
       onDecided();
     });
   }
 
-  async #begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Refused | undefined> {
-    const { layout, isAtomic } = this.#init;
+  async #begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Stop | undefined> {
     const { stored } = past.now;
-    const known = this.#isKnown ? this.#inUse : undefined;
     const whole = await this.validate(stored);
     const found =
       whole.issues === undefined
         ? { inUse: stored, accepted: whole, refused: [], ignored: [] }
-        : await new Recovery({ past, evidence: await readEvidence(), layout, known, validate: (content) => this.validate(content) }).run();
+        : await this.#recover(past, await readEvidence());
+    const { issues = [] } = whole;
     const mixes = await past.usedBeside(found?.ignored ?? [], found?.inUse ?? stored);
-    const forbidden = isAtomic ? [...mixes.values()].flatMap((changes) => [...changes.keys()]) : [];
+    const forbidden = this.#init.isAtomic ? [...mixes.values()].flatMap((changes) => [...changes.keys()]) : [];
     if (found !== undefined && forbidden.length === 0) {
       this.#actual = stored;
       this.#mixes = mixes;
       this.#use(found.inUse, found.accepted, await this.#tried(found.inUse));
       this.#report(found.refused, whole.issues);
+    } else if (found !== undefined && !this.hasLoaded) {
+      this.#actual = stored;
+      this.#report(found.refused, issues);
+      const reason = `a process does not start with only the rest of that change (${pathsOf(forbidden)}): correct or undo it, or pass atomic: false`;
+      const settings = found.refused.flatMap(({ setting }) => (setting !== undefined && mixes.has(setting.key ?? '') ? [setting] : []));
+      return { issues: [...issues, { path: [], reason, setting: undefined }], settings };
     } else {
       // All missed changes count as one transaction.
       await this.#decide(differenceOf(this.#actual, stored));
     }
     this.#isKnown = this.accepted !== undefined;
-    if (forbidden.length === 0) return this.#isKnown ? undefined : (whole as Refused);
-    const reason = `the option atomic forbids using only the rest of that change (${pathsOf(forbidden)}), so correct or undo it`;
-    return { issues: [...(whole as Refused).issues, { path: [], reason, setting: undefined }] };
+    this.hasLoaded = this.#isKnown;
+    if (this.hasLoaded) return undefined;
+    const settings = issues.flatMap(({ setting }) => (setting?.revision === undefined ? [] : [setting]));
+    return { issues, settings: settings.length === issues.length ? settings : [] };
+  }
+
+  async #recover(past: StorePast, evidence: Evidence): Promise<Recovered<T> | undefined> {
+    const validate = (content: Stored): Promise<Accepted<T> | Refused> => this.validate(content);
+    let known = this.#isKnown ? this.#inUse : undefined;
+    if (known === undefined && evidence.used !== undefined && (await validate(evidence.used)).issues === undefined) known = evidence.used;
+    return await new Recovery({ past, evidence, layout: this.#init.layout, known, validate }).run();
   }
 
   async #decide(changes: Changes): Promise<void> {

@@ -22,7 +22,7 @@ export interface RecoveryInit<T> {
   readonly past: StorePast;
   readonly evidence: Evidence;
   readonly layout: Layout;
-  /** Valid content that this process has used before, or has from its cache. */
+  /** Valid content that this process has used before, or has from its cache or from a lasting refusal. */
   readonly known: Stored | undefined;
   validate(stored: Stored): Promise<Accepted<T> | Refused>;
 }

@@ -132,7 +132,7 @@ test('passes if the file corrects a refusal through another setting', async () =
 
 test('passes if the refused setting has left the file', async () => {
   const { load, start, stored } = await setUp(`${euros}\nretries: many`);
-  await start(price.extend({ retries: z.number().default(1) }));
+  await start(price.extend({ retries: z.number().default(1) }), { atomic: false });
   await load(euros, { allowNew: true });
   await load(euros, prune);
   expect(await stored()).toBe(euros);

@@ -1,6 +1,8 @@
+import type { Namespace } from '@conclave/sdk';
 import { reportsIn, type SettingIssue } from '../../config/reports/report.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import type { ListQuery } from '../../core/listings/listing.ts';
+import { type StoppingChange, stoppingChanges } from './stopping-changes.ts';
 import { directoryQuery } from './target.ts';
 
 /** Service with processes that refuse a setting in the store. */
@@ -30,11 +32,12 @@ export interface Refusals {
   /** Number of processes that report. */
   readonly processes: number;
   readonly refusing: readonly RefusingService[];
+  readonly stopping: readonly StoppingChange[];
   /** Has an entry for every service that the store knows. */
   readonly uses: readonly SettingsUse[];
 }
 
-export const refusalQuery: ListQuery<Refusals> = {
+export const refusalQuery = (client: Namespace): ListQuery<Refusals> => ({
   ...directoryQuery,
   async build(kvs, problems) {
     const { services } = await directoryQuery.build(kvs, problems);
@@ -56,6 +59,7 @@ export const refusalQuery: ListQuery<Refusals> = {
         isRefusing: refusals.some(({ isOpen }) => isOpen),
       })),
     }));
-    return { services: services.length, processes: services.reduce((sum, { processes }) => sum + processes, 0), refusing, uses };
+    const stopping = await stoppingChanges(client, kvs, { services, reports });
+    return { services: services.length, processes: services.reduce((sum, { processes }) => sum + processes, 0), refusing, stopping, uses };
   },
-};
+});

@@ -1,6 +1,7 @@
 import { scheduleRoot } from '../../jobs/layout.ts';
 import type { Contender } from '../../waitlist/queues.ts';
 import type { Refusals, RefusingService, SettingsUse } from '../config/refusing-services.ts';
+import type { StoppingChange } from '../config/stopping-changes.ts';
 import type { Absence } from '../core/absence.ts';
 import type { ElectionInfo } from '../election/operations.ts';
 import type { FlagList } from '../flags/operations.ts';
@@ -237,10 +238,10 @@ function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault 
   };
 }
 
-export function examineSettings({ services, processes, refusing, uses }: Refusals): Examination {
+export function examineSettings({ services, processes, refusing, stopping, uses }: Refusals): Examination {
   const summary =
     services === 0 ? 'no service' : `${counted(services, 'service')}, ${counted(processes, 'process', 'processes')} reporting`;
-  return { faults: refusing.map(refusalFault), losses: mixedEnvironments(uses), summary };
+  return { faults: [...stopping.map(stopFault), ...refusing.map(refusalFault)], losses: mixedEnvironments(uses), summary };
 }
 
 /** Counts only running processes, because stored settings of another environment get no calls. */
@@ -264,6 +265,18 @@ function mixedEnvironments(uses: readonly SettingsUse[]): LongWait[] {
   ];
 }
 
+function stopFault({ environment, service, revision, paths }: StoppingChange): Fault {
+  return {
+    code: 'setting-stops-start',
+    severity: 'critical',
+    subject: service,
+    title: `A new process of ${service}${environment === 'default' ? '' : ` in ${environment}`} cannot start with the stored settings`,
+    evidence: paths.map((path) => `${path || 'all settings'}: invalid since the change at revision ${revision}`),
+    cure: 'Correct the setting with conclave config set, undo the change, or deploy code that accepts it. Until then, keep the running processes.',
+    command: `conclave changes undo ${revision}`,
+  };
+}
+
 function refusalFault({ environment, service, total, processes }: RefusingService): Fault {
   const issues = processes.flatMap((one) => one.issues);
   const reasons = new Set(issues.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)));
@@ -275,7 +288,7 @@ function refusalFault({ environment, service, total, processes }: RefusingServic
     subject: service,
     title: `${processes.length} of ${counted(total, 'process', 'processes')} of ${service}${where.length === 0 ? '' : ` in ${environment}`} refused a setting`,
     evidence: [...reasons, ...processes.map(({ process, revision }) => `${processOf(process)} refused the change at revision ${revision}`)],
-    cure: 'Undo the change, or correct the setting with conclave config set. The processes keep their last good values, but a new one may not start.',
+    cure: 'Undo the change, or correct the setting with conclave config set. The processes keep their last good values.',
     command: others.length === 0 ? `conclave changes undo ${revision}` : commandLine('config history', [service], where),
   };
 }

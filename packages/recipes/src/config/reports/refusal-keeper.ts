@@ -1,0 +1,117 @@
+import { isRetryable, key as keyOf, type Namespace, prefix, put } from '@conclave/sdk';
+import { Gate, sleep } from '@conclave/sdk/internal';
+import { changesIn, isInStore, type RefusedChange, refusalKeyOf, refusalsPrefixOf, stopKeyOf } from '../storage/lasting-refusals.ts';
+import { Layout, locate, pathIn, textOf } from '../storage/layout.ts';
+import { Secrets } from '../storage/secrets.ts';
+import type { ActiveSettings } from '../validation/active-settings.ts';
+import type { SchemaValidator } from '../validation/schema-validator.ts';
+import { areRelated, type Setting } from '../values/setting.ts';
+
+const retryMs = 2_000;
+/** Time for which a failed start waits for the store to take its cause. */
+const stopMs = 1_000;
+
+interface RefusalKeeperInit {
+  readonly client: Namespace;
+  readonly names: readonly string[];
+  readonly active: ActiveSettings<unknown>;
+  readonly validator: SchemaValidator<unknown>;
+}
+
+/** Writes the refusals of a process to keys without a lease, and deletes those that are over. */
+export class RefusalKeeper {
+  readonly #init: RefusalKeeperInit;
+  readonly #signal: AbortSignal;
+  readonly #requests = new Gate(1);
+  /** Revisions that this process has recorded since the store was last valid. */
+  readonly #recorded = new Set<string>();
+  /** Revision up to which the process has decided. */
+  #revision = 0n;
+
+  constructor(init: RefusalKeeperInit, signal: AbortSignal) {
+    this.#init = init;
+    this.#signal = signal;
+  }
+
+  /** @param refused - keys that are not in use, each with the revision of a transaction that was refused when it was written */
+  update(decided: bigint, refused: readonly (readonly [key: string, revision: string])[]): void {
+    this.#revision = decided;
+    const { client, names, active, validator } = this.#init;
+    const { actual, inUse } = active;
+    if (actual === inUse && this.#recorded.size > 0) {
+      this.#recorded.clear();
+      this.clean();
+    }
+    for (const [, revision] of refused) {
+      if (this.#recorded.has(revision)) continue;
+      this.#recorded.add(revision);
+      const declared = validator.secretPaths.map((path) => ({ names: [], path }));
+      const secrets = new Secrets([...actual.values(), ...inUse.values()], declared);
+      const changes = refused
+        .filter(([, at]) => at === revision)
+        .map(([key]): RefusedChange => {
+          const used = inUse.get(key);
+          const value = used === undefined || secrets.inKey(key, used.value) ? undefined : used.value;
+          const isDeleted = !actual.has(key) || undefined;
+          return { key, path: locate(key)?.rest ?? '', revision, isDeleted, value, usedRevision: used?.revision?.toString() };
+        });
+      const key = refusalKeyOf(names, revision);
+      const write = client
+        .txn()
+        .if(keyOf(key).missing())
+        .then(put(key, JSON.stringify(changes)));
+      this.#send(() => write.commit({ signal: this.#signal }));
+    }
+  }
+
+  /** Records the stored settings that keep this process from starting, for the doctor. Never rejects. */
+  async stoppedBy(settings: readonly Setting[], now: bigint): Promise<void> {
+    const { client, names, active } = this.#init;
+    const changes = settings.map(({ key = '', path, revision = now }): RefusedChange => {
+      return { key, path: textOf(path), revision: `${revision}`, isDeleted: !active.actual.has(key) || undefined };
+    });
+    // The caller gets the refusal in any case.
+    await client.put(stopKeyOf(names), JSON.stringify(changes), { deadlineMs: stopMs, signal: this.#signal }).catch(() => undefined);
+  }
+
+  /** Deletes the records that this process disproves. Those of a refusal could otherwise revive retired values. */
+  clean(): void {
+    const { client, names, active } = this.#init;
+    const options = { signal: this.#signal };
+    const { prefixes } = new Layout(names);
+    const isOverridden = ({ key, path }: RefusedChange): boolean =>
+      (active.accepted?.value.settings ?? []).some(
+        (one) =>
+          ['instance', 'secret-file', 'env'].includes(one.layer) &&
+          one.key !== key &&
+          one.value !== undefined &&
+          areRelated(one.path, pathIn(path)),
+      );
+    const isOver = (change: RefusedChange): boolean =>
+      prefixes.some((start) => change.key.startsWith(start)) && !(isInStore(change, active.actual) && isOverridden(change));
+    this.#send(async () => {
+      const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
+      for (const { key, value } of kvs) {
+        const changes = changesIn(value);
+        const isDisproved = active.hasLoaded && (key === stopKeyOf(names) || active.actual === active.inUse);
+        // Another process may have refused a change that this one has yet to see.
+        const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
+        if (isDisproved && isSeen && changes.every(isOver)) await client.delete(key, options);
+      }
+    });
+  }
+
+  #send(request: () => Promise<unknown>): void {
+    void this.#requests.pass(async () => {
+      while (!this.#signal.aborted) {
+        try {
+          return void (await request());
+        } catch (error) {
+          // Reports are optional. The doctor tells if a new process would miss this one.
+          if (!isRetryable(error)) return;
+          await sleep(this.#init.client.runtime, retryMs, { background: true });
+        }
+      }
+    });
+  }
+}
