@@ -13,4 +13,9 @@ export interface Exception {
   readonly isOpen?: true;
 }
 
-export const exceptions: readonly Exception[] = [];
+const reason = 'config reports by default, so each process writes its record once, and renews a lease';
+
+export const exceptions: readonly Exception[] = (['0.7.0', '0.8.0'] as const).flatMap((than) => [
+  { than, cells: /staleAfterMs/, bounds: { 'requests a minute at rest': 310 }, reason },
+  { than, cells: /./, bounds: { 'requests a minute at rest': 145 }, reason },
+]);

@@ -30,6 +30,9 @@ import { layersSuffix, type ProcessRecord, type Refusal, refusalsMax, reportsIn,
 const ttlSeconds = 10;
 /** Shortest time between two reports. */
 const paceMs = 100;
+/** Pause after a default report, as a multiple of the time that its write took, and at most. */
+const yieldFactor = 20;
+const yieldMsMax = 15_000;
 const retryMs = 2_000;
 /** Time after which a process writes its record by default, so that a short script needs no lease. */
 const scriptMs = 5_000;
@@ -251,11 +254,14 @@ export class Reporter {
               .if(keyOf(key).modRevision.lessThan(writtenAt + 1n), keyOf(key).createRevision.equals(this.#createdAt))
               .then(put(key, text, { lease }))
               .else(get(key));
+            const sentAt = runtime.monotonic();
             const { succeeded, revision, responses } = await update.commit({ signal });
             writtenAt = revision;
             if (!succeeded) text = '';
             if (!succeeded && (responses[0] as KeyValue | undefined)?.createRevision !== this.#createdAt) this.#createdAt = undefined;
-            await sleep(runtime, paceMs, { background: true });
+            // Nobody has asked for a default report, so it gives way when the store is slow.
+            const yieldMs = isBare ? Math.min(yieldMsMax, yieldFactor * (runtime.monotonic() - sentAt)) : 0;
+            await sleep(runtime, Math.max(paceMs, yieldMs), { background: true });
           }
         }
         this.#setReported(false);
