@@ -65,7 +65,7 @@ const leadOptions = new KnownOptions<Omit<LeadOptions, 'signal' | 'fixed'>>('lea
 
 /** Options of {@link Conclave.health}. */
 export interface HealthCheckOptions {
-  /** Counts the service as down while it cannot follow the store. Use false if it works well on the last good state. Default: true. */
+  /** Also counts the service as down while it cannot follow the store. An outage then takes all instances out of traffic. Default: false. */
   readonly requireStore?: boolean | undefined;
 }
 
@@ -245,14 +245,17 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
 
   /** Returns whether this instance should get traffic, for a readiness probe. Makes no request. */
   health(options?: HealthCheckOptions): ConclaveHealth {
-    const { requireStore = true } = healthOptions.check(options) ?? {};
+    const { requireStore = false } = healthOptions.check(options) ?? {};
     const { client, settings, flags, services } = this.#parts;
     const store = client?.state.state ?? 'ready';
     if (this.signal.aborted) return { status: 'down', store, message: 'the service is shutting down' };
-    const isSynced = [settings, flags, ...services.values()].every((part) => part?.state.isSynced !== false);
+    const parts = [settings, flags, ...services.values()].filter((part) => part !== undefined);
+    if (!parts.every(({ isLoaded }) => isLoaded))
+      return { status: 'down', store, message: 'settings, flags or instances are not loaded yet' };
+    const isSynced = parts.every(({ state }) => state.isSynced);
     if (client === undefined || (isSynced && (store === 'ready' || store === 'degraded'))) return { status: 'up', store };
     const message = 'the store cannot be followed, so settings, flags and instances are the last known ones';
-    return { status: requireStore ? 'down' : 'up', store, message };
+    return { status: requireStore || store === 'closed' ? 'down' : 'up', store, message };
   }
 
   /** @internal */

@@ -17,11 +17,11 @@ import {
   tokens,
   WhileLeading,
 } from '@conclave/frameworks/nestjs';
-import { type Config, config, type Discovery, flags, type Leadership, leader, lock } from '@conclave/recipes';
+import { type Config, config, type Discovery, flags, type Leadership, leader, lock, register } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, connect, prefix } from '@conclave/sdk';
+import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
-import { captureWarnings, eventually } from '@conclave/testkit';
+import { captureWarnings, eventually, freePort, ScratchDir } from '@conclave/testkit';
 import { Controller, Get, type INestApplication, Injectable, type ModuleMetadata, Scope, UseGuards } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import Fastify, { type FastifyServerOptions } from 'fastify';
@@ -527,12 +527,38 @@ describe('Fastify', () => {
     expect([statuses, await instances()]).toEqual([[200, 401], 0]);
   });
 
-  test('is down without the store, unless that is not required', async () => {
+  test('stays up without the store, unless that is required', async () => {
     const { conclave } = await create({ flags: 'shop' });
     expect(conclave.health()).toEqual({ status: 'up', store: 'ready' });
     await store.close();
-    await eventually('it is down', () => conclave.health().status === 'down');
-    expect(conclave.health({ requireStore: false })).toMatchObject({ status: 'up', message: expect.stringContaining('last known') });
+    await eventually('it is down', () => conclave.health({ requireStore: true }).status === 'down');
+    expect(conclave.health()).toMatchObject({ status: 'up', message: expect.stringContaining('last known') });
+  });
+
+  test.for<[string, Partial<ConclaveOptions>]>([
+    ['settings', { settings: { schema: z.object({}), lazy: true } }],
+    ['flags', { flags: { project: 'shop', lazy: true } }],
+    ['instances', { discover: { stock: { lazy: true } } }],
+  ])('is down until its lazy %s have come from the store or the cache', async ([, parts]) => {
+    using dir = new ScratchDir('ready');
+    await register(client, 'stock', { address: 'stock.test:80', drainMs: 0 });
+    const away = { connect: { lazy: true, log: false as const }, url: `127.0.0.1:${await freePort()}` };
+    expect((await create({ ...parts, ...away })).conclave.health().status).toBe('down');
+    const first = await create({ ...parts, cacheDir: dir.path });
+    await eventually('it is up', () => first.conclave.health().status === 'up');
+    await first.close();
+    expect((await create({ ...parts, ...away, cacheDir: dir.path })).conclave.health().status).toBe('up');
+  });
+
+  test('is down while its lazy settings refuse the store', async () => {
+    const schema = z.object({ price: z.number().default(1), currency: z.string().default('EUR') });
+    await client
+      .txn()
+      .then(put('conclave/config/1/service/default/cart/price', '"more"'), put('conclave/config/1/service/default/cart/currency', '"YEN"'))
+      .commit();
+    const { conclave } = await create({ settings: { schema, lazy: true }, connect: { ...base.connect, log: false } });
+    await eventually('it has read the store', () => conclave.settings.state.issues.length > 0);
+    expect(conclave.health().status).toBe('down');
   });
 
   test('warns through its logger, or through the process if it has none', async () => {

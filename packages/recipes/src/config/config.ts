@@ -87,6 +87,15 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
     return copyOf(this.#init.accepted.value.value, true);
   }
 
+  /**
+   * Whether the settings have come from the store or the cache. Only a lazy start resolves before that.
+   *
+   * @hidden
+   */
+  get isLoaded(): boolean {
+    return this.#init.follower?.isLoaded ?? true;
+  }
+
   /** Current state: whether the settings are up to date, and the settings that are not in use. */
   get state(): ConfigState {
     this.#init.follower?.checkAge();

@@ -114,7 +114,11 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
     return this.#init.name;
   }
 
-  /** @internal */
+  /**
+   * Whether the flags have come from the store or the cache. Only a lazy start resolves before that.
+   *
+   * @hidden
+   */
   get isLoaded(): boolean {
     return this.#init.isLoaded();
   }

@@ -242,6 +242,15 @@ export class Discovery implements AsyncDisposable {
     }
   }
 
+  /**
+   * Whether the instances have come from the store or the cache. Only a lazy start resolves before that.
+   *
+   * @hidden
+   */
+  get isLoaded(): boolean {
+    return this.#view === undefined || this.#view.isKnown || this.instances.length > 0;
+  }
+
   /** Stops following the service. */
   close(): Promise<void> {
     return this.#life.close();

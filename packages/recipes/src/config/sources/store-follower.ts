@@ -55,6 +55,7 @@ export class StoreFollower<T> {
   #isCatchingUp = false;
   readonly #waiting: (() => void)[] = [];
   #saved: string | undefined;
+  #isRestored = false;
 
   constructor(init: StoreFollowerInit<T>) {
     this.#init = init;
@@ -75,6 +76,10 @@ export class StoreFollower<T> {
     });
   }
 
+  get isLoaded(): boolean {
+    return this.#isRestored || this.#init.active.hasLoaded;
+  }
+
   /**
    * Resolves once there are valid settings, from the store or from the cache. Resolves with the issues if there are none.
    *
@@ -83,6 +88,7 @@ export class StoreFollower<T> {
   async open(start: ResilientViewStart): Promise<Refused | undefined> {
     const { cache, active, service } = this.#init;
     const isRestored = await this.#restore();
+    this.#isRestored = isRestored;
     const refused = start.lazy === true && !isRestored ? await active.restore(new Map()) : undefined;
     if (refused !== undefined)
       throw refusal(`with the option lazy, ${service} needs valid settings without the store: add defaults, or remove lazy`, refused);
