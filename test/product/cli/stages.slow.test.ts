@@ -118,10 +118,16 @@ describe('conclave with --stages', () => {
     expect((await run('config set cart limit 20 --dry-run')).stderr).not.toContain('trial');
   });
 
+  test.runIf(systemHas('posix'))('fails a check if the first program of its pipe fails', async () => {
+    await carts();
+    const ended = await run('config set cart limit 20 --stages 1,100% --soak 0s --check', '{ echo no metrics >&2; false; } | cat');
+    expect(ended).toMatchObject({ code: 12, stderr: expect.stringContaining('no metrics') });
+  });
+
   test.runIf(systemHas('posix'))('shows the error output of a check that passes, once, unless the value is secret', async () => {
     await carts();
     const stages = '--stages 1,100% --soak 0s --check';
-    const check = '{ echo no metrics >&2; false; } | cat';
+    const check = 'echo no metrics >&2';
     const { code, stderr } = await run(`config set cart limit 20 ${stages}`, check);
     expect(code).toBe(0);
     expect(stderr.match(/no metrics/g)).toHaveLength(1);

@@ -25,7 +25,7 @@ export function stageOptions(help: string): Parameters {
 
 /** @param subject - the variables that name what is changed */
 export function checkDetails(subject: string): string {
-  return `--check runs every 10s during a soak and once after it, for up to 5m. It gets the number of the stage in CONCLAVE_STAGE, its size in CONCLAVE_STAGE_SIZE, and ${subject}. Its last line of output is the reason of a failure. A pipe passes if its last program does, so error output is shown.`;
+  return `--check runs every 10s during a soak and once after it, for up to 5m. It gets the number of the stage in CONCLAVE_STAGE, its size in CONCLAVE_STAGE_SIZE, and ${subject}. Its last line of output is the reason of a failure. A pipe fails if any of its programs does.`;
 }
 
 const failureKinds: Readonly<Record<Exclude<StagedOutcome, 'running' | 'completed'>, FailureKind>> = {
@@ -125,8 +125,7 @@ export class Stages {
       const added = lines.filter((text) => !hasPassed || !shown.has(patternOf(text)));
       if (added.length === 0) return;
       for (const text of added) shown.add(patternOf(text));
-      if (hasPassed)
-        terminal.warn('the check has passed with error output. A pipe passes if its last program does, unless pipefail is set');
+      if (hasPassed) terminal.warn('the check has passed with error output');
       else terminal.say('Further output of the check:');
       terminal.say(isSecret ? '  (omitted, because it may reveal a secret)' : added.map((text) => `  ${brief(hide(text), 300)}`));
     };

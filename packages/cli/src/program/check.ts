@@ -4,6 +4,7 @@ import { once } from 'node:events';
 import { accessSync, constants, statSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { stripVTControlCharacters } from 'node:util';
+import { checkingPipes } from '@conclave/wire/internal/shell';
 import { Failure, fileProblemOf } from '../failure.ts';
 import { shellPath } from './launch.ts';
 import { machineTime, markVariable, ProcessTree } from './process-tree.ts';
@@ -20,15 +21,19 @@ const hasShell = process.platform !== 'win32';
 export class Check {
   /** Called after each run with the last lines of its diagnostic output, without the line that became the error's message. */
   onOutput: ((lines: readonly string[], hasPassed: boolean) => void) | undefined;
-  readonly #line: string;
+  readonly #command: ReturnType<typeof checkingPipes>;
   readonly #env: NodeJS.ProcessEnv;
   #running: Promise<unknown> | undefined;
 
   /** @throws Failure if the line is invalid, or begins with a program that cannot be run */
   constructor(line: string, env: NodeJS.ProcessEnv) {
-    this.#line = line;
     this.#env = env;
     if (hasShell) assertRunnable(line, env);
+    try {
+      this.#command = checkingPipes(line, '--check cannot be run');
+    } catch (error) {
+      throw new Failure('usage', (error as Error).message);
+    }
   }
 
   /** Rejects with the last line of the output unless the exit code is 0. The signal ends the check with all that it has started. */
@@ -50,7 +55,7 @@ export class Check {
     // An outer `conclave lock` must still find its mark.
     const env = { ...this.#env, ...variables, [markVariable]: `${this.#env[markVariable] ?? ''} ${mark}`.trim() };
     // In its own session, the check does not fail of a Ctrl-C that is meant for the command.
-    const child = spawn(this.#line, { shell: true, env, stdio: ['ignore', 'pipe', 'pipe'], detached: hasShell });
+    const child = spawn(this.#command.line, { shell: this.#command.shell, env, stdio: ['ignore', 'pipe', 'pipe'], detached: hasShell });
     tree.root = child.pid;
     const output = { stdout: '', stderr: '', both: '' };
     for (const name of ['stdout', 'stderr'] as const)

@@ -1,5 +1,6 @@
 import { spawn, spawnSync } from 'node:child_process';
 import type { Runtime } from '@conclave/wire';
+import { checkingPipes } from '@conclave/wire/internal/shell';
 import { shellWord } from '@conclave/wire/internal/text';
 import { durationText } from '../../duration.ts';
 
@@ -24,9 +25,9 @@ const hasGroups = process.platform !== 'win32';
 export async function runBackupCommand(command: string, { runtime, file, timeLimitMs, signal }: CommandOptions): Promise<void> {
   signal.throwIfAborted();
   const { CONCLAVE_SECRET_FILE: _, ...inherited } = process.env;
-  const isPiped = hasPipe(command);
-  const child = spawn(isPiped ? `set -o pipefail; ${command}` : command, {
-    shell: isPiped ? shellWithPipefail() : true,
+  const { line, shell } = checkingPipes(command, '--backup-command has failed');
+  const child = spawn(line, {
+    shell,
     detached: hasGroups,
     stdio: ['ignore', 'pipe', 'pipe'],
     env: { ...inherited, CONCLAVE_BACKUP_FILE: file },
@@ -71,23 +72,6 @@ export async function runBackupCommand(command: string, { runtime, file, timeLim
       child.on('close', finish);
     });
   });
-}
-
-/** Ignores a `|` that is escaped, a part of `||` or `>|`, or in quotes that hold no command. */
-function hasPipe(command: string): boolean {
-  const inert = hasGroups ? /\\.|'[^']*'|"(?:\\.|[^"\\])*"|[|>]\|/gs : /\^.|"[^"]*"|\|\|/gs;
-  return command.replace(inert, (part) => (/^".*(\$\(|`)/s.test(part) ? part : '')).includes('|');
-}
-
-/** Finds a shell in which a pipe fails if any of its programs does. Debian's `sh` and `cmd.exe` look only at the last one. */
-function shellWithPipefail(): string {
-  const canCheck = (shell: string): boolean => spawnSync(shell, ['-c', 'set -o pipefail'], { stdio: 'ignore' }).status === 0;
-  const shell = hasGroups ? ['/bin/sh', 'bash'].find(canCheck) : undefined;
-  if (shell !== undefined) return shell;
-  throw new Error(
-    `--backup-command has failed, because no shell here can check all programs of its pipe: ${hasGroups ? 'install bash, or ' : ''}` +
-      'move the pipe into a script that checks them',
-  );
 }
 
 function killWithChildren(pid: number): void {
