@@ -222,7 +222,7 @@ test.for([
   await load('flags: { chat: false, size: 1 }', { wait: false });
   const shop = await c.run(flags(await c.client(), 'shop'));
   const message = 'chat: it is named like a flag';
-  for (const wait of [true, false]) await expect(load(text, { wait, prune: true })).rejects.toThrow(message);
+  for (const wait of [true, false]) await expect(load(`undeclared: [chat]\n${text}`, { wait, prune: true })).rejects.toThrow(message);
   await expect(c.run(shop.import(text, { prune: true }))).rejects.toThrow(message);
   await expect(load(`undeclared: [chat]\n${text}`, { allowNew: true })).rejects.toThrow(message);
   await load(text);

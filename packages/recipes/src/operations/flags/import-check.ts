@@ -139,7 +139,10 @@ export class ImportCheck {
     const isWhole = allowNew === true || (others.length > 0 && others.every((name) => this.#flags.has(name)));
     const isMeant = (name: string): boolean => this.#flags.has(name) || exempt.has(name) || (isWhole && declared.has(name));
     const unstored = this.#file.strays.ignored.filter((name) => declared.has(name) && !stored.has(name));
-    return [...slips.filter((name) => prune === true || isMeant(name)), ...unstored];
+    // No file that passes can have a flag that is neither declared nor exempt. Such a flag is left over from a slip out of another one.
+    const isLeftOver = (name: string): boolean =>
+      declared.size > 0 && !declared.has(name) && !exempt.has(name) && !this.#file.strays.ignored.includes(name);
+    return [...slips.filter((name) => (prune === true && !isLeftOver(name)) || isMeant(name)), ...unstored];
   }
 
   /** Reads the reports, again and again while they would stop the import or its pruning. */

@@ -223,7 +223,8 @@ export class FlagOperations {
     const parsed = await readFlagFile(file);
     const { warnings, mayPrune } = await new ImportCheck(client, { project, file: parsed }, checked).run();
     const { prune = false, wait = false, overwrite = false, protectManual = false } = checked;
-    const rules = { prune: prune && mayPrune, protectManual: protectManual || (wait && !overwrite) };
+    // With `wait`, the check has looked for slips, and knows more than the editor.
+    const rules = { prune: prune && mayPrune, protectManual: protectManual || (wait && !overwrite), ...(wait && { force: true }) };
     const result = await editor.import(parsed, { ...checked, ...rules, ...authorshipIn(checked, by) });
     return { ...result, ...(warnings.length > 0 && { warnings }), ...(prune && !mayPrune && { isPruneSkipped: true }) };
   }
