@@ -60,6 +60,13 @@ test('a copy with a large list can be cloned, frozen and assigned to', () => {
   expect(Object.assign(copy(), { users: [] })).toEqual({ port: 1, users: [] });
 });
 
+test('a copy with a large list keeps the order of the fields', () => {
+  const routes = { first: ['a'], large: many, last: ['b'], port: 1 };
+  const copy = copyOf(Object.freeze(routes), true);
+  expect(Object.entries(copy)).toEqual(Object.entries(routes));
+  expect(copy.last).not.toBe(routes.last);
+});
+
 test('a large list is copied only for its reader', () => {
   let reads = 0;
   const slice = (): string[] => {

@@ -61,21 +61,20 @@ function objectCopier(value: Record<string, unknown>, above: readonly unknown[])
     above,
   );
   const small = parts.filter(({ copier }) => copier.size <= lazyAbove);
-  const large = parts.filter(({ copier }) => copier.size > lazyAbove).map(({ name, copier }) => ({ name, field: lazyField(copier) }));
+  const large = new Map(parts.filter(({ copier }) => copier.size > lazyAbove).map(({ name, copier }) => [name, lazyField(copier)]));
+  // Fields keep their order, so those from the first large one on are added one by one.
+  const firstLarge = entries.findIndex(([name]) => large.has(name));
+  const late = (firstLarge < 0 ? [] : entries.slice(firstLarge)).map(
+    ([name, field]) => [name, large.get(name) ?? unlocked(field)] as const,
+  );
   const blankOfAll = blankOf(value, []);
-  const blankOfSmall =
-    large.length === 0
-      ? blankOfAll
-      : blankOf(
-          value,
-          large.map(({ name }) => name),
-        );
+  const blankOfEarly = late.length === 0 ? blankOfAll : blankOf(value, Object.keys(Object.fromEntries(late)));
   return {
     size: entries.length + sizeOf(parts),
     copy(isLazy) {
-      const copy = isLazy ? blankOfSmall() : blankOfAll();
+      const copy = isLazy ? blankOfEarly() : blankOfAll();
+      if (isLazy) for (const [name, field] of late) Object.defineProperty(copy, name, field);
       for (const { name, copier } of isLazy ? small : parts) copy[name] = copier.copy(isLazy);
-      if (isLazy) for (const { name, field } of large) Object.defineProperty(copy, name, field);
       return copy;
     },
   };
@@ -86,11 +85,16 @@ function blankOf(value: object, omitted: readonly string[]): () => Record<string
   const prototype = Object.getPrototypeOf(value);
   const fields = Object.getOwnPropertyDescriptors(value);
   for (const name of omitted) delete fields[name];
-  for (const field of Object.values(fields)) Object.assign(field, { configurable: true }, 'value' in field && { writable: true });
+  for (const field of Object.values(fields)) unlocked(field);
   const create = (): Record<string, unknown> => Object.create(prototype, fields);
   if (prototype === null || !Object.values(fields).every((field) => 'value' in field && field.enumerable === true)) return create;
   const model = { ...create() };
   return () => ({ ...model });
+}
+
+/** Changes a descriptor so that the copy of a frozen object is not frozen, and returns it. */
+function unlocked(field: PropertyDescriptor): PropertyDescriptor {
+  return Object.assign(field, { configurable: true }, 'value' in field && { writable: true });
 }
 
 /** Returns accessors that copy a field when it is first read. They stay in place, because the reader may have frozen its copy. */
