@@ -56,6 +56,12 @@ test('a value that is stored later wins, with a warning', async () => {
   expect(n.warnings).toEqual([expect.stringContaining('CART_HOST')]);
 });
 
+test('it never becomes 0 in a field that the schema renames', async () => {
+  const renaming = (host: z.ZodType) => ({ schema: z.object({ host }).transform(({ host }) => ({ server: host })) });
+  expect((await open(z.any(), renaming(z.coerce.number().default(5)))).value).toEqual({ server: 5 });
+  expect((await open(z.any(), renaming(z.string()))).value).toEqual({ server: '' });
+});
+
 test('it never becomes 0', async () => {
   expect((await open(z.coerce.number(), { defaults: { host: 5 } })).value).toEqual({ host: 5 });
   expect((await open(z.coerce.number().default(7))).value).toEqual({ host: 7 });

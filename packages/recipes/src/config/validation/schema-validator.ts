@@ -63,7 +63,7 @@ export interface SchemaValidatorInit<T> {
 }
 
 const blank =
-  'the variable is empty, and a lower layer has another value: remove the variable to use that value, or remove that value to use the empty text';
+  'the variable is empty, and a lower layer has another value: remove the variable or forbid empty text in the schema to use that value, or remove that value to use the empty text';
 const replaced = 'the schema replaces the value by its fallback, as `catch` does for an invalid value';
 
 /** Validates all layers together, never a single one. */

@@ -206,7 +206,9 @@ export class TypeResolver<T> {
       const setting = settings[at];
       if (unset < 0 || nth === unset || setting === undefined || winningSetting(settings, path) !== setting) continue;
       const output = valueAt(first.result.value, path);
-      const isZero = output === 0 || output === 0n;
+      // A transform may have moved the field. It is a number then if the schema gives the same result for 0.
+      const asZero = output === undefined ? await this.#validate(withValue(merged(settings), path, 0)) : undefined;
+      const isZero = output === 0 || output === 0n || isDeepStrictEqual(asZero, first.result);
       const isInList = path.some((_, depth) => Array.isArray(valueAt(merged([setting]), path.slice(0, depth))));
       const lower = settings.slice(0, at).map((one) => valueAt(merged([one]), path));
       const replacesValue = !isInList && (lower.findLast((value) => value !== undefined) ?? typed.text) !== typed.text;
