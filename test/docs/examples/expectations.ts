@@ -46,7 +46,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/connections.md': {
     servers: ['etcd 3.5'],
     setUp: startSecuredEtcd,
-    prints: [/^ready $/m, /^hello$/m, /^visits 1$/m, /^identified hello$/m, /^takes requests true$/m],
+    prints: [/^ready $/m, /^hello$/m, /^visits 1$/m, /^identified hello$/m, /^reaches the store true$/m],
   },
 
   'docs/guides/dashboard.md': { testedBy: 'test/product/dashboard/mounting.test.ts' },

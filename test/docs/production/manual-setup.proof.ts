@@ -141,7 +141,7 @@ test.runIf(isWhole)('restores keys and users from a backup, with a new cluster i
   await asOperator(`${guide.below('Back up')}\nconclave put cart/items 4`);
   const before = await header();
   await onEachMember(guide.below('Restore'));
-  await onEachMember([1, 2, 3].map((index) => guide.below('Restore', index)).join(''));
+  await onEachMember(`BUMP=1000000000\n${[1, 2, 3].map((index) => guide.below('Restore', index)).join('')}`);
   await expectOnEachMember('cart/items', '3');
   await expect(asCart('get other')).rejects.toThrow('permission denied');
   const after = await header();

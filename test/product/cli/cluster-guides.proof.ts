@@ -125,7 +125,7 @@ test('the backups guide saves, verifies and restores', async () => {
   expect(await run(`${block('conclave backup')}${block('verify')}`)).toMatch(/verified up to revision 2\.\n\w+, 2, /);
   await stopServers();
   const setup = new BlockChecklist(shellBlocks.filter(({ topic }) => topic === 'manual-setup'));
-  await run(`mkdir /var/lib/conclave\n${setup.below('Configure')}${setup.containing('restore backup.db')}`);
+  await run(`mkdir /var/lib/conclave\nBUMP=1000000000\n${setup.below('Configure')}${setup.containing('restore backup.db')}`);
   await run(`rm -r /var/lib/conclave/data\nmv /var/lib/old /var/lib/conclave/old\n${block('restore /var/lib/conclave/old')}`);
   await run(`conclave-server --name m1 --data-dir /var/lib/conclave/data ${ownPorts}`);
   await using client = await connect(localized('10.0.0.1:2379'), { deadlineMs: 60_000 });
