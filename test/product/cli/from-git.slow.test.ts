@@ -1,11 +1,15 @@
 // Takes a team through a month with the lines and the roles of the guide "From git to production", on `conclave serve` and on etcd.
 import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import conclavePlugin from '@conclave/frameworks/fastify';
 import { config, type FlagDefaults, flags } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { blocksOf, etcdBinary, eventually, launchEtcd, ScratchDir, ServeCluster, systemHas } from '@conclave/testkit';
-import { expect, onTestFinished, test } from 'vitest';
+import Fastify from 'fastify';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { z } from 'zod';
+import { loadRecipes } from '../../release/upgrade/release.ts';
+import { lastRelease } from '../../release/versions.ts';
 import { inProcess } from './conclave.ts';
 
 /** Each import waits some seconds for a process to renew its lease. */
@@ -314,3 +318,98 @@ test.runIf(systemHas('posix') && etcdBinary('3.5', 'etcd') !== undefined)(
     await followGuide(['--url', `etcd://root:secret@${etcd.address}`]);
   },
 );
+
+test.runIf(systemHas('posix'))('a month with incidents needs no option for safety, beside the last release', options, async ({ skip }) => {
+  const release = (await loadRecipes(lastRelease)) ?? skip('the checkout lacks the last release');
+  await using cluster = new ServeCluster();
+  await cluster.start(1);
+  const machine = cluster.machines[0]!;
+  const asRoot = ['--secret-file', machine.secretFile, '--url', machine.address];
+  using dir = new ScratchDir('from-git');
+  const shell = new Shell(dir.path);
+  await shell.run(logins, 0, asRoot);
+  await shell.run('CART=$(conclave access add cart --namespace production)', 0, asRoot);
+  const url = `${shell.env['CART']}`;
+
+  const schema = z.object({ limit: z.coerce.number().max(100), host: z.string(), login: z.string().optional() });
+  const settings = { schema, secret: ['login' as const], env: { CART_LIMIT: 'limit', CART_HOST: 'host' } as const };
+  const defaults = { payments: true, 'new-checkout': false };
+  const patient = { deadlineMs: 60_000, log: false } as const;
+  const startNew = async () => {
+    const app = Fastify();
+    const shop = { project: 'shop', defaults };
+    await app.register(conclavePlugin, {
+      name: 'cart',
+      url,
+      connect: patient,
+      settings,
+      flags: shop,
+      register: false,
+      handleSignals: false,
+    });
+    await app.ready();
+    return app;
+  };
+  const commit = (limit: number, percent: number): void => {
+    writeFileSync(join(dir.path, 'cart.yaml'), `limit: ${limit}\nhost: db.example\n`);
+    writeFileSync(join(dir.path, 'flags.yaml'), `flags:\n  payments: true\n  new-checkout: { rollout: { percent: ${percent} } }\n`);
+  };
+  const plainPipeline = 'conclave config import cart cart.yaml --prune --yes\nconclave flags import shop flags.yaml --prune --yes';
+
+  commit(20, 50);
+  await shell.run(pipeline);
+  await using oldClient = await release.connect(url, patient);
+  const old = { settings: await release.config(oldClient, 'cart', { schema }), shop: await release.flags(oldClient, 'shop', { defaults }) };
+  await using app = await startNew();
+  const { conclave } = app;
+  const serve = (limit: number) =>
+    eventually(`the limit ${limit}`, () => [old.settings, conclave.settings].every(({ value }) => schema.parse(value).limit === limit));
+
+  // The running code checks changes, and its secret stays out of every output.
+  commit(30, 50);
+  await shell.run(pipeline);
+  await serve(30);
+  await shell.run('conclave config set cart login hunter2');
+  expect(await shell.run('conclave config show cart\nconclave config history cart')).toContain('login');
+  expect(await shell.run('conclave config set cart limit 2500', 2)).toContain('limit');
+
+  // A kill turns the flag off although its default is true, and no import ends it. The last release keeps its default.
+  await shell.run('conclave flags kill shop payments');
+  await shell.run(plainPipeline);
+  await eventually('the kill', () => !conclave.flags.boolean('payments', true) && !old.shop.boolean('payments', false));
+  expect([conclave.flags.value('payments'), old.shop.value('payments')]).toEqual([false, true]);
+  await shell.run('conclave flags revive shop payments');
+  await eventually('the end of the kill', () => conclave.flags.boolean('payments', false) && old.shop.boolean('payments', false));
+
+  // No import undoes an emergency change.
+  await shell.run(emergency);
+  for (const line of plainPipeline.split('\n')) expect(await shell.run(line, 6)).toContain('by ada');
+  await serve(5);
+  commit(5, 0);
+  await shell.run(plainPipeline);
+
+  // A deploy whose variables are blank gets neither the limit 0 nor an empty host.
+  onTestFinished(() => void vi.unstubAllEnvs());
+  vi.stubEnv('CART_LIMIT', '');
+  await using second = await startNew();
+  expect(second.conclave.settings.value).toEqual({ limit: 5, host: 'db.example', login: 'hunter2' });
+  vi.stubEnv('CART_HOST', '');
+  await expect(startNew()).rejects.toThrow('host (CART_HOST): the variable is empty');
+  vi.unstubAllEnvs();
+
+  // In an outage, the service stays ready on its last values. Afterwards it follows the pipeline again.
+  await machine.kill();
+  await eventually('the outage', () => conclave.health({ requireStore: true }).status === 'down');
+  expect(conclave.health().status).toBe('up');
+  expect(conclave.flags.boolean('payments', false)).toBe(true);
+  await serve(5);
+  await machine.start();
+  await cluster.whole();
+  await eventually('the end of the outage', () => conclave.health({ requireStore: true }).status === 'up');
+  commit(40, 100);
+  await shell.run(pipeline);
+  await serve(40);
+  await eventually('the rollout', () =>
+    [conclave.flags, old.shop].every((shop) => shop.boolean('new-checkout', false, { targetingKey: 'bob' })),
+  );
+});
