@@ -278,6 +278,22 @@ describe('after a price of 10 EUR', () => {
       expect(await lasting()).toEqual([]);
     });
 
+    test.each([
+      ['the schema that has refused it', strict, { amount: 10, currency: 'EUR' }],
+      ['no schema that accepts it', loose, yen],
+    ])('after a looser process has run, a refusal binds %s', async (_, schema, value) => {
+      const first = await start();
+      await write(yen);
+      await c.run(first.close());
+      const script = await start({ schema: loose });
+      await c.advance(6_000);
+      await write({ other: 'many' });
+      await c.run(script.close());
+      expect((await start({ schema })).value).toEqual(value);
+      await c.compact();
+      expect((await start({ schema })).value).toEqual(value);
+    });
+
     test('a refusal keeps no secret, so the doctor is critical once the history has lost it', async () => {
       const options = { secret: ['amount'] } as Partial<ConfigOptions>;
       const first = await start(options);

@@ -215,7 +215,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
           active,
           cache: options.cache === undefined ? undefined : new LastGood(options.cache, runtime),
           verdicts,
-          readWitnesses: (stored) => readWitnesses(namespace, names, stored),
+          readWitnesses: (stored) => readWitnesses(namespace, names, stored, active),
           onDecided: (revision) => reporter?.decided(revision),
           onStop: ({ settings }, revision) => (settings.length > 0 ? reporter?.refusals.stoppedBy(settings, revision) : undefined),
           onEnd: () => void close(),

@@ -1,4 +1,5 @@
-import { isRetryable, key as keyOf, type Namespace, prefix, put } from '@conclave/sdk';
+import { isDeepStrictEqual } from 'node:util';
+import { del, isRetryable, key as keyOf, type Namespace, prefix, put } from '@conclave/sdk';
 import { Gate, sleep } from '@conclave/sdk/internal';
 import { changesIn, isInStore, type RefusedChange, refusalKeyOf, refusalsPrefixOf, stopKeyOf } from '../storage/lasting-refusals.ts';
 import { Layout, locate, pathIn, textOf } from '../storage/layout.ts';
@@ -39,8 +40,8 @@ export class RefusalKeeper {
     const { client, names, active, validator } = this.#init;
     const { actual, inUse } = active;
     if (actual === inUse && this.#recorded.size > 0) {
-      this.#recorded.clear();
       this.clean();
+      this.#recorded.clear();
     }
     for (const [, revision] of refused) {
       if (this.#recorded.has(revision)) continue;
@@ -74,11 +75,12 @@ export class RefusalKeeper {
     await client.put(stopKeyOf(names), JSON.stringify(changes), { deadlineMs: stopMs, signal: this.#signal }).catch(() => undefined);
   }
 
-  /** Deletes the records that this process disproves. Those of a refusal could otherwise revive retired values. */
+  /** Deletes the records that are over. Marks a refusal that only this schema may disprove, so that it revives no retired values. */
   clean(): void {
     const { client, names, active } = this.#init;
     const options = { signal: this.#signal };
     const { prefixes } = new Layout(names);
+    const own = new Set(this.#recorded);
     const isOverridden = ({ key, path }: RefusedChange): boolean =>
       (active.accepted?.value.settings ?? []).some(
         (one) =>
@@ -91,12 +93,17 @@ export class RefusalKeeper {
       prefixes.some((start) => change.key.startsWith(start)) && !(isInStore(change, active.actual) && isOverridden(change));
     this.#send(async () => {
       const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
-      for (const { key, value } of kvs) {
+      for (const { key, value, modRevision } of kvs) {
         const changes = changesIn(value);
         const isDisproved = active.hasLoaded && (key === stopKeyOf(names) || active.actual === active.inUse);
         // Another process may have refused a change that this one has yet to see.
         const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
-        if (isDisproved && isSeen && changes.every(isOver)) await client.delete(key, options);
+        if (!isSeen) continue;
+        const isValid = isDisproved && changes.every(isOver);
+        const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
+        const kept = changes.map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
+        const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
+        if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
       }
     });
   }

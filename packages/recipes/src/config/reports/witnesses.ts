@@ -1,7 +1,8 @@
 import { isConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
-import { refusedChangesIn, withoutRefused } from '../storage/lasting-refusals.ts';
+import { isInStore, type RefusedChange, refusedChangesIn, withoutRefused } from '../storage/lasting-refusals.ts';
 import { isAuthorKey, isSameWrite, Layout, locate, pathIn, prefixBelow, type Stored } from '../storage/layout.ts';
 import type { Witnesses } from '../storage/verdicts.ts';
+import type { ActiveSettings } from '../validation/active-settings.ts';
 import { areRelated } from '../values/setting.ts';
 import { type ReportedProcess, refusalsMax, reportsIn } from './report.ts';
 
@@ -10,7 +11,12 @@ import { type ReportedProcess, refusalsMax, reportsIn } from './report.ts';
  *
  * @param stored - present content of the layers
  */
-export async function readWitnesses(client: Namespace, names: readonly string[], stored: Stored): Promise<Witnesses | undefined> {
+export async function readWitnesses(
+  client: Namespace,
+  names: readonly string[],
+  stored: Stored,
+  active: ActiveSettings<unknown>,
+): Promise<Witnesses | undefined> {
   const read = (kind: string): Promise<readonly KeyValue[] | undefined> =>
     client.list(prefix(prefixBelow(kind, names.slice(0, 2)))).then(
       ({ kvs }) => kvs,
@@ -21,7 +27,8 @@ export async function readWitnesses(client: Namespace, names: readonly string[],
   if (reports === undefined) return undefined;
   const all = reportsIn(reports, [])[0]?.processes ?? [];
   const { prefixes } = new Layout(names);
-  const recorded = refusedChangesIn(reports, names).filter(({ key }) => prefixes.some((start) => key.startsWith(start)));
+  const inLayers = refusedChangesIn(reports, names).filter(({ key }) => prefixes.some((start) => key.startsWith(start)));
+  const recorded = await withoutAccepted(inLayers, stored, active);
   const lasting = recorded.map(({ revision }) => BigInt(revision));
   return {
     refused: [...lasting, ...all.flatMap((one) => refusedBy(one, false))],
@@ -41,6 +48,25 @@ export async function readWitnesses(client: Namespace, names: readonly string[],
       return users.some(({ refusals }) => !refusals.some(({ isOpen }) => isOpen)) ? 'used' : undefined;
     },
   };
+}
+
+/** Leaves out the changes that another schema has found valid, unless they cause an issue with this one. */
+async function withoutAccepted(
+  changes: readonly RefusedChange[],
+  stored: Stored,
+  active: ActiveSettings<unknown>,
+): Promise<readonly RefusedChange[]> {
+  const issuesOf = async (content: Stored): Promise<readonly string[]> =>
+    ((await active.validate(content)).issues ?? []).map(({ path, reason }) => JSON.stringify([path, reason]));
+  const kept = changes.filter(({ validAt }) => validAt === undefined);
+  for (const at of new Set(changes.flatMap(({ validAt }) => validAt ?? []))) {
+    const group = changes.filter(({ validAt }) => validAt === at);
+    const open = group.filter((one) => isInStore(one, stored));
+    const before = withoutRefused(stored, group) ?? new Map([...stored].filter(([key]) => !open.some((one) => one.key === key)));
+    const remaining = await issuesOf(before);
+    if ((await issuesOf(stored)).some((issue) => !remaining.includes(issue))) kept.push(...group);
+  }
+  return kept;
 }
 
 function ranAt({ firstRevision, createdAt }: ReportedProcess, revision: bigint): boolean {

@@ -13,6 +13,8 @@ export interface RefusedChange {
   readonly value?: string | undefined;
   /** Revision of the text that stayed in use. Missing if there was none. */
   readonly usedRevision?: string | undefined;
+  /** Revision at which a process that has not refused the change found the whole store valid. */
+  readonly validAt?: string | undefined;
 }
 
 /** Returns the prefix of the lasting refusals of a service. No id of a process begins with a dot. */
