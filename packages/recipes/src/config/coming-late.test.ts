@@ -145,7 +145,7 @@ describe('after a price of 10 EUR', () => {
   test.each([
     ['a refusal', [strict], '10 EUR'],
     ['an acceptance', [loose], '1600 EUR, mixed'],
-    ['an acceptance beside a refusal', [loose, strict], '1600 EUR, mixed'],
+    ['an acceptance beside a refusal', [loose, strict], '10 EUR'],
   ])('%s outlasts rolling deploys', async (_, schemas, price) => {
     const first = [];
     for (const schema of schemas) first.push(await open({ schema, report: true }));
@@ -292,6 +292,15 @@ describe('after a price of 10 EUR', () => {
       expect((await start({ schema })).value).toEqual(value);
       await c.compact();
       expect((await start({ schema })).value).toEqual(value);
+    });
+
+    test('a process starts without a refused change that a looser one beside it has accepted', async () => {
+      await start();
+      await start({ schema: loose });
+      await c.advance(6_000);
+      await write(yen);
+      expect(await critical()).toEqual([]);
+      expect(priceOf(await start())).toBe('10 EUR');
     });
 
     test('a refusal keeps no secret, so the doctor is critical once the history has lost it', async () => {

@@ -34,6 +34,8 @@ export async function readWitnesses(
     refused: [...lasting, ...all.flatMap((one) => refusedBy(one, false))],
     used: withoutRefused(stored, recorded),
     verdictOn({ revision, changes, issues }) {
+      // Other schemas may have accepted it. This one does not, and could otherwise not start.
+      if (lasting.includes(revision)) return 'refused';
       const isForInstance = [...changes.keys()].some((key) => locate(key)?.place.layer === 'instance');
       const isReplaced = ![...changes].some(([key, one]) => !isAuthorKey(key) && isSameWrite(one, stored.get(key)));
       const processes = all.filter((one) => BigInt(one.revision) >= revision && (!isForInstance || one.instance === names[2]));
@@ -44,7 +46,7 @@ export async function readWitnesses(
       );
       if (users.some((one) => ranAt(one, revision)) || processes.some((one) => one.verdicts?.get(revision) === 'accepted'))
         return 'accepted';
-      if (lasting.includes(revision) || processes.some((one) => refusedBy(one, isReplaced).includes(revision))) return 'refused';
+      if (processes.some((one) => refusedBy(one, isReplaced).includes(revision))) return 'refused';
       return users.some(({ refusals }) => !refusals.some(({ isOpen }) => isOpen)) ? 'used' : undefined;
     },
   };
