@@ -138,3 +138,11 @@ test.each([
   expect(warn).toHaveBeenCalledTimes(warnings);
   expect(await c.run(client.lease.list())).toEqual([]);
 });
+
+test.each([undefined, true])('names within a declared secret stay out of the store (report: %s)', async (report) => {
+  const own = z.object({ clients: z.record(z.string(), z.string()) });
+  const defaults = { clients: { planted1: 'acme', planted2: 'bolt' } };
+  await run({ schema: own, defaults, secret: ['clients'], report } as ConfigOptions, 6_000);
+  expect((await stored()).kvs.map(({ key, value }) => key + value).join()).not.toContain('planted');
+  expect((await c.run(operations(client).config.get('cart'))).settings).toMatchObject([{ path: 'clients' }]);
+});

@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import { textOf } from '../storage/layout.ts';
+import { pathIn, textOf } from '../storage/layout.ts';
 import { looksSecret } from '../storage/secrets.ts';
 import { type JsonSchema, rewritten } from '../validation/json-schema.ts';
 import type { Accepted, ConfigIssue } from '../validation/schema-validator.ts';
@@ -14,6 +14,7 @@ type Issue = SettingIssue & Partial<Pick<ConfigIssue, 'code' | 'revision'>>;
 const valueCharactersMax = 4_096;
 const issuesMax = 10;
 const reasonCharactersMax = 500;
+const omitted = 'the value is not in use (the reason is omitted because it may reveal a secret)';
 
 /** Decides which parts of its settings a process may write into the store. A value is secret by its declared path, or by its looks. */
 export class Redaction {
@@ -47,7 +48,7 @@ export class Redaction {
       unknown.some(
         (one) => one.setting?.layer === 'file' && one.path.length > 0 && one.path.length <= path.length && areRelated(one.path, path),
       );
-    return settings
+    const values = settings
       .filter(({ revision }) => revision === undefined)
       .flatMap((setting) =>
         partsOf(setting.value, setting.path)
@@ -55,27 +56,42 @@ export class Redaction {
           .map(({ path, value }): LocalValue => {
             const isCopy = (): boolean => textsOf([{ value }]).some((text) => secretTexts.some((secret) => text.includes(secret)));
             const hidden = this.#whyHidden(setting, path, value) ?? (isCopy() ? 'secret' : undefined);
-            return { layer: setting.layer, key: setting.key, path: textOf(path), ...(hidden === undefined ? { value } : { hidden }) };
+            const shown = textOf(this.#upToSecret(path, setting.path.length));
+            return { layer: setting.layer, key: setting.key, path: shown, ...(hidden === undefined ? { value } : { hidden }) };
           }),
       );
+    return [...new Map(values.map((one) => [JSON.stringify([one.layer, one.key, one.path]), one])).values()];
   }
 
   /** Returns issues without the hidden values of the settings, which the messages of a schema may quote. */
-  issues(issues: readonly Issue[], settings: readonly Setting[]): readonly SettingIssue[] {
-    if (issues.length === 0) return [];
-    if (this.#isBare) return issues.slice(0, issuesMax).map(bareIssue);
+  issues(all: readonly Issue[], settings: readonly Setting[]): readonly SettingIssue[] {
+    if (all.length === 0) return [];
+    const issues = all.slice(0, issuesMax).map((issue) => {
+      const names = pathIn(issue.path);
+      const shown = this.#upToSecret(names);
+      // An unknown name in the store is needed to correct it.
+      const isKept = shown.length === names.length || (issue.code === 'unknown-setting' && issue.revision !== undefined);
+      return isKept ? issue : { ...issue, path: textOf(shown), reason: omitted };
+    });
+    if (this.#isBare) return issues.map(bareIssue);
     const hidden = this.#hiddenParts(settings);
     const forms = textsOf(hidden)
       .flatMap((text) => [text, JSON.stringify(text).slice(1, -1)])
       .sort((one, other) => other.length - one.length);
-    return issues.slice(0, issuesMax).map(({ path, reason }) => {
+    return issues.map(({ path, reason }) => {
       const isSecret = hidden.some((one) => textOf(one.path) === path && this.#isSecret(one.path, one.value));
-      const said = isSecret ? 'the value is not in use (the reason is omitted because it may reveal a secret)' : reason;
+      const said = isSecret ? omitted : reason;
       return {
         path: path.slice(0, reasonCharactersMax),
         reason: forms.reduce((rest, form) => rest.replaceAll(form, '…'), said).slice(0, reasonCharactersMax),
       };
     });
+  }
+
+  /** Cuts off the names within a declared secret, which are part of its value. @param lengthMin - names that the program spells out */
+  #upToSecret(path: Path, lengthMin = 0): Path {
+    const lengths = this.#secret.filter((one) => areRelated(one, path)).map((one) => one.length);
+    return path.slice(0, Math.max(lengthMin, Math.min(path.length, ...lengths)));
   }
 
   #hiddenParts(settings: readonly Setting[]): readonly Pick<Setting, 'path' | 'value'>[] {
