@@ -146,3 +146,23 @@ test.each([undefined, true])('names within a declared secret stay out of the sto
   expect((await stored()).kvs.map(({ key, value }) => key + value).join()).not.toContain('planted');
   expect((await c.run(operations(client).config.get('cart'))).settings).toMatchObject([{ path: 'clients' }]);
 });
+
+test.each([false, true])('a script that closes its client at once leaves its schema and marks (closes settings: %s)', async (closes) => {
+  const own = await c.client();
+  const script = async () => {
+    const settings = await config(own, 'cart', { schema, secret: ['login'] });
+    if (closes) await settings.close();
+    await own.close();
+  };
+  await c.run(script());
+  expect(await kinds()).toEqual(['schema', 'secret']);
+});
+
+test('a script that has started without the store does not wait for it at its end', async () => {
+  const own = await c.client();
+  c.isolate(own);
+  await run({ secret: ['login'], lazy: true } as Partial<ConfigOptions>, 100, own);
+  const before = own.runtime.monotonic();
+  await c.run(own.close());
+  expect(own.runtime.monotonic() - before).toBeLessThan(500);
+});

@@ -12,6 +12,7 @@ import {
   type StandardSchemaV1,
 } from '@conclave/sdk';
 import { Overdue, onAbort, randomId, sleep } from '@conclave/sdk/internal';
+import { beforeClose } from '../../core/closing.ts';
 import { processOf } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { Lifetime } from '../../core/lifetime.ts';
@@ -43,6 +44,8 @@ const versionsMax = 10;
 /** Largest size of the schema, and of the layers. Together they stay below the limit of a record. */
 const partBytesMax = 250 * 1_024;
 const always = { targets: [], since: 0n, existing: [] };
+
+type Cancellable = { readonly signal?: AbortSignal };
 
 export interface ReporterInit {
   readonly client: Namespace;
@@ -122,7 +125,10 @@ export class Reporter {
     this.#setReported(false);
     this.#life.closeWithClient(this.#init.client);
     this.#service.closeOnDrain(this.#init.client);
-    this.#keepReporting().catch((error: unknown) => {
+    // A script may close its client at once, and must still leave its marks. A store that has not answered delays no exit.
+    const letClose = this.#init.isBare && this.#acceptance !== undefined ? beforeClose(this.#init.client, () => undefined) : undefined;
+    this.#keepReporting(letClose).catch((error: unknown) => {
+      letClose?.();
       this.#lastError = error;
       this.#warn('its schema or its settings have no form in JSON: correct report.jsonSchema');
     });
@@ -206,7 +212,8 @@ export class Reporter {
     this.#wake();
   }
 
-  async #keepReporting(): Promise<void> {
+  /** @param letClose - set if the client waits for the first write before it closes */
+  async #keepReporting(letClose: (() => void) | undefined): Promise<void> {
     const { client, names, isBare } = this.#init;
     const { runtime } = client;
     const { signal } = this.#life;
@@ -227,11 +234,19 @@ export class Reporter {
     };
     this.#record = record;
     let isCleaned = false;
+    // After a failure, the loop tries again and handles the error.
+    const isPublished =
+      letClose !== undefined &&
+      (await this.#publishChanged(version, description, {}).then(
+        () => true,
+        () => false,
+      ));
+    letClose?.();
     while (!signal.aborted && this.#acceptance === undefined) await this.#woken();
     while (!signal.aborted) {
       try {
         if (isBare && runtime.monotonic() < due) {
-          await this.#publishChanged(version, description);
+          if (!isPublished) await this.#publishChanged(version, description);
           await sleep(runtime, Math.max(0, due - runtime.monotonic()), { background: true });
           if (signal.aborted) return;
         }
@@ -289,22 +304,20 @@ export class Reporter {
   }
 
   /** Writes the marks of the secrets and the version, unless the store has them. */
-  async #publishChanged(version: string, description: VersionRecord): Promise<void> {
+  async #publishChanged(version: string, description: VersionRecord, options: Cancellable = { signal: this.#life.signal }): Promise<void> {
     const { client, names } = this.#init;
-    const options = { signal: this.#life.signal };
-    await this.#markSecrets();
+    await this.#markSecrets(options);
     const key = prefixBelow('schema', names.slice(0, 2)) + version;
     const { kvs } = await client.list(key, options);
     // The record begins with the process that has written it.
     if (kvs[0]?.value.endsWith(JSON.stringify(description).slice(1)) === true) return;
     await client.put(key, JSON.stringify({ ...processOf(client), ...description }), options);
-    await this.#deleteOldVersions();
+    await this.#deleteOldVersions(options);
   }
 
-  async #markSecrets(): Promise<void> {
+  async #markSecrets(options: Cancellable): Promise<void> {
     const { client, validator, isBare } = this.#init;
     const names = this.#init.names.slice(0, 2);
-    const options = { signal: this.#life.signal };
     const missing = new Map(validator.secretPaths.map((path) => [secretKeyOf(names, path), '']));
     if (isBare && missing.size > 0)
       for (const { key } of (await client.list(prefix(prefixBelow('secret', names)), options)).kvs) missing.delete(key);
@@ -318,7 +331,7 @@ export class Reporter {
     const { client, names, isBare } = this.#init;
     const key = this.#key;
     const options = { signal: this.#life.signal };
-    if (!isBare) await this.#markSecrets();
+    if (!isBare) await this.#markSecrets(options);
     const ofVersion = put(prefixBelow('schema', names.slice(0, 2)) + version, JSON.stringify({ ...processOf(client), ...description }));
     const before = await client.list(key, { ...options, countOnly: true });
     const { succeeded, revision, responses } = await client
@@ -336,15 +349,14 @@ export class Reporter {
     this.#createdAt = (responses.at(-1) as KeyValue).createRevision;
     if (isBare) return revision;
     void this.#participant.onCreated();
-    await this.#deleteOldVersions();
+    await this.#deleteOldVersions(options);
     return revision;
   }
 
   /** Keeps the latest versions, and those that a process has. */
-  async #deleteOldVersions(): Promise<void> {
+  async #deleteOldVersions(options: Cancellable): Promise<void> {
     const { client } = this.#init;
     const names = this.#init.names.slice(0, 2);
-    const options = { signal: this.#life.signal };
     const versions = prefixBelow('schema', names);
     const { kvs } = await client.list(prefix(versions), { ...options, keysOnly: true, sort: { by: 'modRevision', order: 'descend' } });
     if (kvs.length <= versionsMax) return;
