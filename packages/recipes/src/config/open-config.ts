@@ -227,7 +227,11 @@ async function openConfig<Schema extends StandardSchemaV1>(
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);
     if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);
     const issues = active.accepted?.value.blanks ?? [];
-    if (issues.length > 0) throw refusal(`${service} cannot start`, { issues });
+    if (issues.length > 0) {
+      await reporter?.refusals.noteBlanks();
+      throw refusal(`${service} cannot start`, { issues });
+    }
+    active.hasStarted = true;
   } catch (error) {
     await close();
     throw withCaller(error);

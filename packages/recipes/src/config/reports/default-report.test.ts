@@ -166,3 +166,21 @@ test('a script that has started without the store does not wait for it at its en
   await c.run(own.close());
   expect(own.runtime.monotonic() - before).toBeLessThan(500);
 });
+
+test.each([false, true])('the doctor is critical while an empty variable meets a stored value (running: %s)', async (isRunning) => {
+  vi.stubEnv('CART_LOGIN', '');
+  const options = { env: { CART_LOGIN: 'login' } } as Partial<ConfigOptions>;
+  const ops = operations(client);
+  const stops = async () => (await c.run(ops.doctor.check())).findings.filter(({ code }) => code === 'setting-stops-start');
+  if (isRunning) await run(options, 100);
+  await c.run(client.put('conclave/config/1/service/default/cart/login', 'ada'));
+  await c.advance(6_000);
+  if (!isRunning) {
+    const warn = vi.spyOn(client.runtime.log, 'warn');
+    await expect(run(options, 0)).rejects.toThrow('CART_LOGIN');
+    expect(warn).not.toHaveBeenCalled();
+  }
+  expect(await stops()).toMatchObject([{ severity: 'critical' }]);
+  await c.run(client.delete('conclave/config/1/service/default/cart/login'));
+  expect(await stops()).toEqual([]);
+});

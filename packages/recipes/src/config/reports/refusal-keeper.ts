@@ -28,6 +28,9 @@ export class RefusalKeeper {
   readonly #recorded = new Set<string>();
   /** Revision up to which the process has decided. */
   #revision = 0n;
+  /** Stored settings below empty variables, and the write that records them. */
+  #belowBlanks = '';
+  #noted: Promise<void> | undefined;
 
   constructor(init: RefusalKeeperInit, signal: AbortSignal) {
     this.#init = init;
@@ -39,6 +42,7 @@ export class RefusalKeeper {
     this.#revision = decided;
     const { client, names, active, validator } = this.#init;
     const { actual, inUse } = active;
+    void this.noteBlanks();
     if (actual === inUse && this.#recorded.size > 0) {
       this.clean();
       this.#recorded.clear();
@@ -75,6 +79,17 @@ export class RefusalKeeper {
     await client.put(stopKeyOf(names), JSON.stringify(changes), { deadlineMs: stopMs, signal: this.#signal }).catch(() => undefined);
   }
 
+  /** Records the stored settings below an empty variable, with which no new process starts. Never rejects. */
+  async noteBlanks(): Promise<void> {
+    const { settings = [], blanks = [] } = this.#init.active.accepted?.value ?? {};
+    if (blanks.length === 0 && this.#belowBlanks === '') return;
+    const below = settings.filter(({ path, revision }) => revision !== undefined && blanks.some((one) => areRelated(one.path, path)));
+    const text = below.map(({ key, revision }) => `${key}@${revision}`).join();
+    if (text !== this.#belowBlanks && text !== '') this.#noted = this.stoppedBy(below, this.#revision);
+    this.#belowBlanks = text;
+    await this.#noted;
+  }
+
   /** Deletes the records that are over. Marks a refusal that only this schema may disprove, so that it revives no retired values. */
   clean(): void {
     const { client, names, active } = this.#init;
@@ -95,7 +110,7 @@ export class RefusalKeeper {
       const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
       for (const { key, value, modRevision } of kvs) {
         const changes = changesIn(value);
-        const isDisproved = active.hasLoaded && (key === stopKeyOf(names) || active.actual === active.inUse);
+        const isDisproved = active.hasLoaded && (key === stopKeyOf(names) ? this.#belowBlanks === '' : active.actual === active.inUse);
         // Another process may have refused a change that this one has yet to see.
         const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
         if (!isSeen) continue;

@@ -75,6 +75,8 @@ export class ActiveSettings<T> {
   #untried: Accepted<T> | undefined;
   /** Set once the process has taken its settings from the store, and not only from the cache or the other layers. */
   hasLoaded = false;
+  /** Set once the start can no longer be refused. */
+  hasStarted = false;
   /** Set if the process reports. */
   trialLayer: TrialLayer<T> | undefined;
   /** Valid settings in use; undefined before the first ones. */
@@ -279,7 +281,9 @@ export class ActiveSettings<T> {
     // Without any valid settings, the start rejects with the issues.
     if (this.accepted !== undefined)
       warn('CONCLAVE_INVALID_SETTING', invalidIssues, `${service} does not use invalid settings in the store, so correct or delete them`);
-    warn('CONCLAVE_UNKNOWN_SETTING', unknownIssues, `paths in the settings of ${service} have no effect, so correct or remove them`);
+    // So it does for an empty variable.
+    if (this.hasStarted || !this.accepted?.value.blanks.length)
+      warn('CONCLAVE_UNKNOWN_SETTING', unknownIssues, `paths in the settings of ${service} have no effect, so correct or remove them`);
     this.state.update({ issues: reported });
   }
 
