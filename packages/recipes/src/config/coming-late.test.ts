@@ -303,6 +303,16 @@ describe('after a price of 10 EUR', () => {
       expect(priceOf(await start())).toBe('10 EUR');
     });
 
+    test('a refusal forgets the old value of a key that is overwritten', async () => {
+      await start();
+      await write(yen);
+      expect((await lasting()).join()).toContain('"value":"10"');
+      await write({ amount: 11 });
+      expect((await lasting()).join()).not.toContain('"value":"10"');
+      await c.compact();
+      expect(priceOf(await start())).toBe('11 EUR');
+    });
+
     test('a refusal keeps no secret, so the doctor is critical once the history has lost it', async () => {
       const options = { secret: ['amount'] } as Partial<ConfigOptions>;
       const first = await start(options);

@@ -26,6 +26,7 @@ export class RefusalKeeper {
   readonly #requests = new Gate(1);
   /** Revisions that this process has recorded since the store was last valid. */
   readonly #recorded = new Set<string>();
+  #refused: readonly (readonly [key: string, revision: string])[] = [];
   /** Revision up to which the process has decided. */
   #revision = 0n;
   /** Stored settings below empty variables, and the write that records them. */
@@ -43,10 +44,10 @@ export class RefusalKeeper {
     const { client, names, active, validator } = this.#init;
     const { actual, inUse } = active;
     void this.noteBlanks();
-    if (actual === inUse && this.#recorded.size > 0) {
-      this.clean();
-      this.#recorded.clear();
-    }
+    const isReplaced = this.#refused.some(([key, revision]) => !refused.some(([other, at]) => other === key && at === revision));
+    this.#refused = refused;
+    if (isReplaced || (actual === inUse && this.#recorded.size > 0)) this.clean();
+    if (actual === inUse) this.#recorded.clear();
     for (const [, revision] of refused) {
       if (this.#recorded.has(revision)) continue;
       this.#recorded.add(revision);
@@ -104,8 +105,13 @@ export class RefusalKeeper {
           one.value !== undefined &&
           areRelated(one.path, pathIn(path)),
       );
-    const isOver = (change: RefusedChange): boolean =>
-      prefixes.some((start) => change.key.startsWith(start)) && !(isInStore(change, active.actual) && isOverridden(change));
+    const isRead = ({ key }: RefusedChange): boolean => prefixes.some((start) => key.startsWith(start));
+    // The old value of an overwritten key may be a rotated secret. The entry stays, as the verdict on its transaction.
+    const withoutRetired = (change: RefusedChange): RefusedChange => {
+      const { value: _value, usedRevision: _revision, ...rest } = change;
+      return isRead(change) && !isInStore(change, active.actual) ? rest : change;
+    };
+    const isOver = (change: RefusedChange): boolean => isRead(change) && !(isInStore(change, active.actual) && isOverridden(change));
     this.#send(async () => {
       const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
       for (const { key, value, modRevision } of kvs) {
@@ -116,7 +122,7 @@ export class RefusalKeeper {
         if (!isSeen) continue;
         const isValid = isDisproved && changes.every(isOver);
         const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
-        const kept = changes.map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
+        const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
         const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
         if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
       }
