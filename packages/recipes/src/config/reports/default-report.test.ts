@@ -99,9 +99,11 @@ test.each([
   expect(await c.run(ops.check('cart', path, value))).toMatchObject({ isValid: true, isChecked: false });
 });
 
-test('a script does not displace the schema of a full report', async () => {
+test('scripts do not displace the schema of a full report', async () => {
   await c.run((await run({ report: true }, 1_000)).close());
   await c.run((await run({}, 1_000)).close());
+  for (let at = 0; at < 11; at++) await c.run((await run({ schema: schema.extend({ [`n${at}`]: z.number().optional() }) }, 300)).close());
+  expect(await kinds()).toHaveLength(11);
   await expect(c.run(operations(client).config.set('cart', 'limit', 101))).rejects.toMatchObject({ code: 'invalid-value' });
 });
 

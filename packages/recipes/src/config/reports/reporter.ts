@@ -353,16 +353,21 @@ export class Reporter {
     return revision;
   }
 
-  /** Keeps the latest versions, and those that a process has. */
+  /** Keeps the latest versions, those that a process has, and the latest full one, which checks changes while no process runs. */
   async #deleteOldVersions(options: Cancellable): Promise<void> {
     const { client } = this.#init;
     const names = this.#init.names.slice(0, 2);
     const versions = prefixBelow('schema', names);
     const { kvs } = await client.list(prefix(versions), { ...options, keysOnly: true, sort: { by: 'modRevision', order: 'descend' } });
     if (kvs.length <= versionsMax) return;
-    const [report] = reportsIn((await client.list(prefix(prefixBelow('process', names)), options)).kvs, []);
-    const running = new Set(report?.processes.map((one) => versions + one.version));
-    for (const old of kvs.slice(versionsMax).filter((one) => !running.has(one.key)))
+    const lists = await Promise.all([versions, prefixBelow('process', names)].map((start) => client.list(prefix(start), options)));
+    const [report] = reportsIn(
+      lists.flatMap((list) => list.kvs),
+      [],
+    );
+    const kept = new Set(report?.processes.map((one) => versions + one.version));
+    kept.add(report?.versions.find(({ isBare }) => !isBare)?.key ?? '');
+    for (const old of kvs.slice(versionsMax).filter((one) => !kept.has(one.key)))
       await etcdStore(client).write(new Map([[old.key, undefined]]), { ...always, targets: [old.key], since: old.modRevision }, options);
   }
 
