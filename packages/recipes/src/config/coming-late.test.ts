@@ -343,12 +343,13 @@ describe('after a price of 10 EUR', () => {
       await write(yen);
       const settings = await c.run(config(client, 'cart', { schema: strict, defaults: { amount: 1, currency: 'USD' }, lazy: true }));
       const states = c.record(settings.status());
-      await c.advance(300);
+      await c.advance(6_000);
       await write({ other: 1 });
       expect(settings.value).toEqual(defaults);
       expect(states.values).not.toContainEqual(expect.objectContaining({ isSynced: true }));
       await write({ currency: 'EUR' });
       expect(settings.state.isSynced).toBe(true);
+      expect(await lasting()).toEqual([]);
     });
 
     test.each([false, true])('a process does not start with part of a change (cache: %s)', async (hasCache) => {
@@ -356,7 +357,7 @@ describe('after a price of 10 EUR', () => {
       const options = { atomic: undefined, cache: hasCache ? join(dir.path, 'cache.json') : undefined };
       await c.run((await open(options)).close());
       await write(yen);
-      const error = { code: 'invalid-value', message: expect.stringMatching(/currency.*\(amount\).*atomic: false/) };
+      const error = { code: 'invalid-value', message: expect.stringMatching(/half of a change.*atomic: false.*\(amount\).*currency/) };
       await expect(open(options)).rejects.toMatchObject(error);
       await c.compact();
       await expect(open(options)).rejects.toMatchObject(error);

@@ -20,8 +20,8 @@ import { StoreFollower } from './sources/store-follower.ts';
 import { byKey, type Layers, Layout, namesOf, storedLayers } from './storage/layout.ts';
 import { isTrialKey } from './storage/trial-record.ts';
 import { Verdicts } from './storage/verdicts.ts';
-import { ActiveSettings } from './validation/active-settings.ts';
-import { type Accepted, refusal, SchemaValidator, type SchemaValidatorInit } from './validation/schema-validator.ts';
+import { ActiveSettings, type Stop } from './validation/active-settings.ts';
+import { type Accepted, type Refused, refusal, SchemaValidator, type SchemaValidatorInit } from './validation/schema-validator.ts';
 import { isPlain, type PartialSettings, type Setting, type SettingPath } from './values/setting.ts';
 import { fromVariable, valueFields } from './values/typed-text.ts';
 
@@ -223,9 +223,9 @@ async function openConfig<Schema extends StandardSchemaV1>(
       : undefined;
   try {
     if (follower === undefined) active.setSynced(true);
-    const refused = await (follower?.open({ timeoutMs, signal, lazy }) ?? active.restore(new Map()));
+    const refused: (Refused & Partial<Stop>) | undefined = await (follower?.open({ timeoutMs, signal, lazy }) ?? active.restore(new Map()));
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);
-    if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);
+    if (refused !== undefined) throw refusal(refused.summary ?? `${service} has no valid settings`, refused);
     const issues = active.accepted?.value.blanks ?? [];
     if (issues.length > 0) {
       await reporter?.refusals.noteBlanks();

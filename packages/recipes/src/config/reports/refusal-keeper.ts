@@ -29,6 +29,8 @@ export class RefusalKeeper {
   #refused: readonly (readonly [key: string, revision: string])[] = [];
   /** Revision up to which the process has decided. */
   #revision = 0n;
+  /** Set while this process has recorded a cause that stops a start. */
+  #isStopped = false;
   /** Stored settings below empty variables, and the write that records them. */
   #belowBlanks = '';
   #noted: Promise<void> | undefined;
@@ -46,7 +48,9 @@ export class RefusalKeeper {
     void this.noteBlanks();
     const isReplaced = this.#refused.some(([key, revision]) => !refused.some(([other, at]) => other === key && at === revision));
     this.#refused = refused;
-    if (isReplaced || (actual === inUse && this.#recorded.size > 0)) this.clean();
+    const hasRecovered = this.#isStopped && active.hasLoaded && this.#belowBlanks === '';
+    if (hasRecovered) this.#isStopped = false;
+    if (hasRecovered || isReplaced || (actual === inUse && this.#recorded.size > 0)) this.clean();
     if (actual === inUse) this.#recorded.clear();
     for (const [, revision] of refused) {
       if (this.#recorded.has(revision)) continue;
@@ -76,6 +80,7 @@ export class RefusalKeeper {
     const changes = settings.map(({ key = '', path, revision = now }): RefusedChange => {
       return { key, path: textOf(path), revision: `${revision}`, isDeleted: !active.actual.has(key) || undefined };
     });
+    this.#isStopped = true;
     // The caller gets the refusal in any case.
     await client.put(stopKeyOf(names), JSON.stringify(changes), { deadlineMs: stopMs, signal: this.#signal }).catch(() => undefined);
   }

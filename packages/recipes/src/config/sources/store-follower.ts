@@ -7,7 +7,7 @@ import { StorePast } from '../storage/store-past.ts';
 import { isTrialKey } from '../storage/trial-record.ts';
 import type { Verdicts, Witnesses } from '../storage/verdicts.ts';
 import type { ActiveSettings, Stop } from '../validation/active-settings.ts';
-import { type Refused, refusal } from '../validation/schema-validator.ts';
+import { refusal } from '../validation/schema-validator.ts';
 
 /** Time for which a write waits for the first view, after a start without the store. */
 const firstViewMs = 10_000;
@@ -45,7 +45,7 @@ export class StoreFollower<T> {
   readonly #init: StoreFollowerInit<T>;
   readonly #resilientView: ResilientView;
   /** Issues of the content of the latest view, if the process cannot start with it. */
-  #refused: Refused | undefined;
+  #refused: Stop | undefined;
   /** Revisions that were received and are not processed yet. */
   #undecided: Received[] = [];
   #work: Promise<void> | undefined;
@@ -85,7 +85,7 @@ export class StoreFollower<T> {
    *
    * @throws errors of the view
    */
-  async open(start: ResilientViewStart): Promise<Refused | undefined> {
+  async open(start: ResilientViewStart): Promise<Stop | undefined> {
     const { cache, active, service } = this.#init;
     const isRestored = await this.#restore();
     this.#isRestored = isRestored;
@@ -149,7 +149,7 @@ export class StoreFollower<T> {
     if (this.#refused === undefined) this.#save();
   }
 
-  async #begin(stored: Stored, revision: bigint): Promise<Refused | undefined> {
+  async #begin(stored: Stored, revision: bigint): Promise<Stop | undefined> {
     const { client, layout, active, verdicts, readWitnesses } = this.#init;
     const past = new StorePast(client, layout, { revision, stored });
     const refused = await active.begin(past, async () => verdicts.evidence(active, await readWitnesses(stored)));

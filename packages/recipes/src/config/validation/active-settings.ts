@@ -32,6 +32,8 @@ export interface ConfigState {
 export interface Stop extends Refused {
   /** Stored settings that are to blame. Empty if other layers are. */
   readonly settings: readonly Setting[];
+  /** Start of the message, if there are valid settings. */
+  readonly summary?: string;
 }
 
 /** Lays the values of a trial over those of the store. */
@@ -165,9 +167,9 @@ export class ActiveSettings<T> {
     } else if (found !== undefined && !this.hasLoaded) {
       this.#actual = stored;
       this.#report(found.refused, issues);
-      const reason = `a process does not start with only the rest of that change (${pathsOf(forbidden)}): correct or undo it, or pass atomic: false`;
+      const summary = `${this.#init.service} does not start with half of a change. Correct or undo the change, or pass atomic: false to use only its valid settings (${pathsOf(forbidden)}). Invalid`;
       const settings = found.refused.flatMap(({ setting }) => (setting !== undefined && mixes.has(setting.key ?? '') ? [setting] : []));
-      return { issues: [...issues, { path: [], reason, setting: undefined }], settings };
+      return { issues, settings, summary };
     } else {
       // All missed changes count as one transaction.
       await this.#decide(differenceOf(this.#actual, stored));
