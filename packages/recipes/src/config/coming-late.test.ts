@@ -313,6 +313,18 @@ describe('after a price of 10 EUR', () => {
       expect(priceOf(await start())).toBe('11 EUR');
     });
 
+    test('a refusal outlasts a looser process and a failed correction', async () => {
+      const first = await start();
+      await write(yen);
+      const script = await start({ schema: loose });
+      await c.advance(6_000);
+      await c.run(script.close());
+      for (const change of [{ currency: 'JPY' }, { other: 1 }]) await write(change);
+      await c.run(first.close());
+      await c.compact();
+      expect(priceOf(await start())).toBe('10 EUR');
+    });
+
     test('a refusal keeps no secret, so the doctor is critical once the history has lost it', async () => {
       const options = { secret: ['amount'] } as Partial<ConfigOptions>;
       const first = await start(options);

@@ -68,7 +68,12 @@ async function withoutAccepted(
     const remaining = await issuesOf(before);
     if ((await issuesOf(stored)).some((issue) => !remaining.includes(issue))) kept.push(...group);
   }
-  return kept;
+  // A later refusal of the same key shows that its process has not used the earlier change either.
+  const later = kept.filter((one) => isInStore(one, stored));
+  const unused = changes.filter(({ key, revision }) =>
+    later.some((one) => one.key === key && BigInt(one.usedRevision ?? 0) < BigInt(revision)),
+  );
+  return changes.filter((one) => kept.includes(one) || unused.some(({ revision }) => revision === one.revision));
 }
 
 function ranAt({ firstRevision, createdAt }: ReportedProcess, revision: bigint): boolean {
