@@ -505,7 +505,7 @@ async function waitFor(target: Target, revision: string | undefined, cli: Contex
   const { config } = await cli.operations();
   const first = await config.progress(target, { revision, ...cli.request });
   if (first.lagging > 0) cli.terminal.say('Waiting for the processes.');
-  const last = first.lagging > 0 ? await config.wait(target, { revision, ...cli.request }) : first;
+  const last = first.lagging > 0 || first.total === 0 ? await config.wait(target, { revision, ...cli.request }) : first;
   if (!last.isComplete) cli.exitCode = exitCodes.unfinished.code;
   return last;
 }

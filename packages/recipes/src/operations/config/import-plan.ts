@@ -26,7 +26,7 @@ import { listed, outlastDeadReports, progressIn, rewritesOf } from './import-ver
 import { type Difference, differencesOf, writesOf } from './import-writes.ts';
 import { isExplicit, isNullDocument, placesIn, readImportedFile, type SettingsFile } from './imported-file.ts';
 import { LayerContent } from './layer-content.ts';
-import type { SettingsProgress } from './progress.ts';
+import { awaitFirstRecord, type SettingsProgress } from './progress.ts';
 import { isPathName, type Leaf, leavesIn, Scalar, scalarsIn, storedText } from './spelling.ts';
 import { trialRuns } from './trial-plan.ts';
 
@@ -124,6 +124,7 @@ export async function planImport(client: Namespace, place: LayerAddress, request
   const { wait, preview, prune, allowNew } = request.options;
   if (wait !== true) return await compare(client, place, request);
   if (preview === true) {
+    await awaitFirstRecord(client, place, request.options);
     try {
       return await compare(client, place, request);
     } catch (error) {
@@ -135,6 +136,7 @@ export async function planImport(client: Namespace, place: LayerAddress, request
       'an import that waits prunes only if the schema knows every name: import with the option allowNew, deploy, and then prune without it',
     );
   await outlastDeadReports(client, place, request.options);
+  await awaitFirstRecord(client, place, request.options);
   return await compare(client, place, request);
 }
 

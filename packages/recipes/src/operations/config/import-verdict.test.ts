@@ -299,3 +299,47 @@ test('an object may replace a secret and drop ordinary values, and unset removes
   await c.run(ops.config.unset('cart', 'db'));
   expect((await c.run(ops.config.export('cart'))).secrets).toEqual([]);
 });
+
+test.each([false, true])('waits for a process that has just started and reports by default (preview: %s)', async (preview) => {
+  const { load, start } = await setUp(`${euros}\nnote: x`);
+  await start(price, { report: undefined });
+  expect(await load(euros, { prune: true, preview })).toMatchObject({
+    settings: [{ path: 'note', action: 'delete' }],
+    progress: { accepted: 1 },
+    warnings: [],
+  });
+});
+
+test('finds a misspelt name right after a start', async () => {
+  const { load, start } = await setUp(`${euros}\nnoet: x`);
+  await start(price, { report: undefined });
+  await expect(load(`${euros}\nnoet: x`, prune)).rejects.toMatchObject(failure(/noet/, 'invalid-value'));
+});
+
+test('waits for the answer to a change right after a start, within the time limit and until the signal', async () => {
+  const { c, ops, start } = await setUp();
+  await start(price, { report: undefined });
+  const { revision } = await c.run(ops.config.set('cart', 'amount', 5));
+  expect(await c.run(ops.config.wait('cart', { revision, timeoutMs: 1_000 }))).toMatchObject({ total: 0 });
+  const stop = new AbortController();
+  const cancelled = ops.config.wait('cart', { revision, signal: stop.signal }).catch((error: unknown) => error);
+  await c.advance(500);
+  stop.abort();
+  expect(await c.run(cancelled)).toMatchObject({ code: 'cancelled' });
+  expect(await c.run(ops.config.wait('cart', { revision }))).toMatchObject({ accepted: 1, isComplete: true });
+});
+
+test.each([
+  [undefined, 7],
+  [true, 0],
+  [false, 0],
+])('concludes that a service with report: %s has stopped after %i s', async (report, seconds) => {
+  const { c, ops, begin, start } = await setUp();
+  const { client, settings } = await start(price, { report });
+  await c.run(settings.close());
+  for (const call of [() => ops.config.wait('cart'), async () => (await begin(euros)).progress]) {
+    const before = client.runtime.monotonic();
+    expect(await c.run(call())).toMatchObject({ total: 0 });
+    expect(Math.round((client.runtime.monotonic() - before) / 1_000)).toBe(seconds);
+  }
+});

@@ -30,7 +30,7 @@ import type { SettingsFile } from './imported-file.ts';
 import { type ExportedSettings, LayerContent } from './layer-content.ts';
 import { checkKeepingSecrets } from './lost-secrets.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
-import { assertAffected, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
+import { assertAffected, awaitFirstRecord, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
 import {
   type ConfiguredServices,
   type Directory,
@@ -353,6 +353,7 @@ export class ConfigOperations {
 
   /**
    * Resolves with the progress once no process lags, or when the time is up. `isComplete` tells whether all have accepted.
+   * If none reports, but the service has reported by default, it waits up to 7 s for one that has just started.
    *
    * @throws ConclaveError `invalid-argument` for a revision that does not affect the target, `cancelled`, `future-revision`,
    * `deadline-exceeded` if the store gives no answer at all, …
@@ -362,8 +363,7 @@ export class ConfigOperations {
     const { client } = this.#operator;
     const due = client.runtime.monotonic() + timeoutMs;
     let last = await this.progress(target, { revision, signal, deadlineMs: Math.max(timeoutMs, firstAnswerMs) });
-    const leftMs = due - client.runtime.monotonic();
-    if (last.lagging === 0 || leftMs <= 0) return last;
+    const leftMs = (): number => Math.max(0, due - client.runtime.monotonic());
     const follow = (resolve: (progress: SettingsProgress) => void, reject: (error: unknown) => void): (() => void) => {
       const next = (now: SettingsProgress): void => {
         last = now;
@@ -374,10 +374,14 @@ export class ConfigOperations {
       const subscription = this.watchProgress(target, { revision }).subscribe({ next, error: reject, complete });
       return () => subscription.unsubscribe();
     };
-    return await waitUntil(client, { deadlineMs: leftMs, signal }, follow, (aborted) => {
-      if (aborted !== undefined) throw recipeError('cancelled', 'waiting for the processes was cancelled', aborted.reason);
-      return last;
-    });
+    const answers = (): Promise<SettingsProgress> =>
+      waitUntil(client, { deadlineMs: leftMs(), signal }, follow, (aborted) => {
+        if (aborted !== undefined) throw recipeError('cancelled', 'waiting for the processes was cancelled', aborted.reason);
+        return last;
+      });
+    if (last.lagging > 0 && leftMs() > 0) last = await answers();
+    if (last.total > 0 || leftMs() === 0) return last;
+    return (await awaitFirstRecord(client, toPlace(target), { deadlineMs: leftMs(), signal })) ? await answers() : last;
   }
 
   /**

@@ -8,11 +8,12 @@ import {
   prefix,
   type RequestOptions,
 } from '@conclave/sdk';
-import { type ReportedProcess, reportsIn, type SettingIssue } from '../../config/reports/report.ts';
+import { waitUntil } from '@conclave/sdk/internal';
+import { type ReportedProcess, reportPrefixes, reportsIn, type SettingIssue } from '../../config/reports/report.ts';
 import { type LayerAddress, locate, placeOf, prefixBelow, prefixesAround, storedLayers, subjectOf } from '../../config/storage/layout.ts';
-import { invalidArgument } from '../../core/errors.ts';
+import { invalidArgument, recipeError } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Listing, Problem } from '../../core/listings/listing.ts';
+import { type Listing, type Problem, watchListing } from '../../core/listings/listing.ts';
 
 /** Answer of a process to a change. */
 export interface ProcessProgress {
@@ -44,6 +45,40 @@ export interface SettingsProgress extends Listing {
   readonly isComplete: boolean;
   /** Sorted by environment, service and id. */
   readonly processes: readonly ProcessProgress[];
+}
+
+/** Time after its start within which a process that reports by default has written its record: 5 s, and a margin. */
+const firstRecordMs = 7_000;
+
+/**
+ * Waits while no process that reads a layer reports, but one may have just started: by default, it reports only its schema at once.
+ * Returns whether a process reports. Leaves failures of the store to the caller's next read.
+ *
+ * @throws ConclaveError `cancelled`
+ */
+export function awaitFirstRecord(client: Namespace, place: LayerAddress, options: RequestOptions): Promise<boolean> {
+  const { deadlineMs = firstRecordMs, signal } = options;
+  const build = (kvs: readonly KeyValue[]) => {
+    const reports = reportsIn(kvs, []);
+    return {
+      hasRecord: reports.some(({ processes }) => processes.some(({ instance }) => (place.names[2] ?? instance) === instance)),
+      isExpected: reports.some(({ versions }) => versions.some(({ isBare }) => isBare)),
+    };
+  };
+  const follow = (resolve: (hasRecord: boolean) => void): (() => void) => {
+    const subscription = watchListing(client, { subject: 'the reports', prefixes: reportPrefixes(place), build }).subscribe({
+      next({ hasRecord, isExpected, isSynced }) {
+        if (isSynced && (hasRecord || !isExpected)) resolve(hasRecord);
+      },
+      error: () => resolve(false),
+      complete: () => resolve(false),
+    });
+    return () => subscription.unsubscribe();
+  };
+  return waitUntil(client, { deadlineMs: Math.min(deadlineMs, firstRecordMs), signal }, follow, (aborted) => {
+    if (aborted !== undefined) throw recipeError('cancelled', 'waiting for the processes was cancelled', aborted.reason);
+    return false;
+  });
 }
 
 export function progressPrefixes(place: LayerAddress): readonly string[] {
