@@ -68,7 +68,8 @@ test('an import stops at changes by hand, and with --overwrite warns of those th
   expect((await run('flags import shop - --yes', file)).code).toBe(6);
   const { code, stderr } = await run('flags import shop - --yes --overwrite', file);
   expect(code).toBe(0);
-  expect(stderr).toMatch(/warning: the flag dark was changed outside an import, by bob at .* \(incident-7\)/);
+  expect(stderr).toMatch(/warning: the flag dark was changed outside an import, by bob at .* \(incident-7\).*put it into the file/);
+  expect(stderr).toMatch(/the flag gone was changed.*to keep it, delete the flag from the file/);
   expect((await run('flags import shop - --yes', 'flags: { dark: false }')).stderr).toBe('');
 });
 

@@ -56,7 +56,12 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
       `the user may not read the journal, so changes by hand are not named, and only --overwrite replaces a flag: grant read permission for the journal of ${project}`,
     );
   const isProtected = overwrite !== true;
-  for (const change of preview.manualChanges ?? []) cli.terminal.warn(manualChangeWarning(change, isProtected));
+  for (const change of preview.manualChanges ?? []) {
+    const isRemoved = preview.differences.some(
+      ({ kind, name, action }) => action === 'add' && kind === change.kind && name === change.name,
+    );
+    cli.terminal.warn(manualChangeWarning(change, isProtected, isRemoved));
+  }
   const isHarmless = preview.differences.every(({ action }) => action === 'add');
   const creation = isHarmless ? await creationOf(project, cli) : {};
   if (creation.similarProject !== undefined)
@@ -71,7 +76,7 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
     cli.terminal.say(plan);
     throw new Failure(
       'conflict',
-      `nothing was written, because the import would replace ${count(preview.manualChanges.length, 'change')} made by hand: copy the stored flags into the file, or pass --overwrite`,
+      `nothing was written, because the import would replace ${count(preview.manualChanges.length, 'change')} made by hand: make the file agree with the stored flags, or pass --overwrite`,
     );
   }
   if (isHarmless ? cli.isDryRun(plan, { ...preview, ...creation }) : !(await cli.confirm('Import it?', plan, preview))) return;

@@ -123,11 +123,12 @@ export function summaryLine({ kind, name, action, old, value, summary }: FlagDif
   return line(`  ${name}: ${summary === undefined || isMasked ? `${action} the ${kind}` : summary}`);
 }
 
-export function manualChangeWarning({ kind, name, at, by, reason }: ManualFlagChange, isProtected: boolean): string {
+export function manualChangeWarning({ kind, name, at, by, reason }: ManualFlagChange, isProtected: boolean, isRemoved: boolean): string {
   const origin =
     at === null ? 'without a record in the journal' : `by ${by ?? 'an unknown author'} at ${at}${reason ? ` (${brief(reason, 200)})` : ''}`;
+  const remedy = isRemoved ? `delete the ${kind} from the file` : 'put it into the file';
   const effect = isProtected ? 'stops at' : 'replaces';
-  return `the ${kind} ${name} was changed outside an import, ${origin}. The import ${effect} that change: to keep it, put it into the file`;
+  return `the ${kind} ${name} was changed outside an import, ${origin}. The import ${effect} that change: to keep it, ${remedy}`;
 }
 
 function mismatchText({ kind, message }: FlagMismatch): Text {
