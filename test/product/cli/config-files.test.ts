@@ -88,3 +88,13 @@ test('reports drift, and does not prune, while an imported setting that looks se
   await run('config set --secret cart authorization.admins ["eve"]');
   expect(await drift()).toMatchObject({ code: 0 });
 });
+
+test('without --env, changes the environment in which the service has reported', async () => {
+  const report = (environment: string) => run(`put conclave/config/1/schema/${environment}/cart/1`, '{"schema":{},"layers":[]}');
+  const set = async (value: number) => (await run(`config set cart limit ${value}`)).stdout;
+  expect(await set(1)).toContain('service/default/cart');
+  await report('prod');
+  expect(await set(2)).toContain('service/prod/cart');
+  await report('test');
+  expect(await run('config set cart limit 3')).toMatchObject(failed(2, 'default, prod, test: name one with --env'));
+});

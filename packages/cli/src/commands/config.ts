@@ -36,7 +36,9 @@ interface Edit extends Layer, TrialInput {
 
 const serviceArgument: Parameters = { '<service>': 'Name of a service, or a layer such as shared, environment/prod or service/prod/cart' };
 const pathArguments: Parameters = { ...serviceArgument, '<path>': 'Path of the setting, such as http.timeoutMs' };
-const environmentOption: Parameters = { '-e, --env <name>': 'Environment. Default: the only one that has the service, else "default"' };
+const environmentOption: Parameters = {
+  '-e, --env <name>': 'Environment. Default: the only one where the service has reported or has settings, else "default"',
+};
 const layerOptions: Parameters = { ...environmentOption, '--instance <name>': 'Use the layer of one instance' };
 const readOptions: Parameters = { ...layerOptions, '--reveal': 'Show secret values', ...watchOption };
 const waitOption: Parameters = { '--wait': 'Wait up to 30 s for the processes, and fail unless all accept' };
@@ -362,7 +364,15 @@ async function targetOf({ service, env, instance }: Layer, cli: Context, isChang
   const { config } = await cli.operations();
   const { services, problems } = await config.list(cli.request);
   const named = services.filter((one) => one.service === service || `${one.environment}/${one.service}` === service);
-  const found = env === undefined && named.length === 1 ? named[0] : named.find((one) => one.environment === (env ?? 'default'));
+  // Settings alone do not show that anybody reads an environment.
+  const reported = named.filter(({ hasSchema, processes }) => hasSchema || processes > 0);
+  const likely = reported.length > 0 ? reported : named;
+  const isRunning = named.some(({ processes }) => processes > 0);
+  const byDefault =
+    likely.length === 1
+      ? likely[0]
+      : likely.find(({ environment, processes }) => environment === 'default' && (processes > 0 || !isRunning));
+  const found = env === undefined ? byDefault : named.find((one) => one.environment === env);
   if (found === undefined && env === undefined && named.length > 1)
     throw new Failure('usage', `"${service}" exists in ${named.map(({ environment }) => environment).join(', ')}: name one with --env`);
   const environment = found?.environment ?? env ?? 'default';

@@ -246,9 +246,10 @@ test('an import names the processes in which a variable or the value of an insta
 });
 
 test('an import names the environments of the processes if none has its own', async () => {
-  const { load, start } = await setUp();
+  const { c, ops, start } = await setUp();
   await start(price.partial(), { environment: 'production' });
-  expect((await load(corrected)).warnings).toContainEqual(expect.stringContaining('have the environment production'));
+  const named = ops.config.import({ service: 'cart', environment: 'default' }, { name: 'cart.yaml', text: corrected }, { wait: true });
+  expect((await c.run(named)).warnings).toContainEqual(expect.stringContaining('have the environment production'));
 });
 
 test.for(['unset', 'set --secret'])('a prune fails at an imported setting that looks secret, until %s', async (cure) => {
@@ -342,4 +343,16 @@ test.each([
     expect(await c.run(call())).toMatchObject({ total: 0 });
     expect(Math.round((client.runtime.monotonic() - before) / 1_000)).toBe(seconds);
   }
+});
+
+test.each([false, true])('changes no unnamed default while the service runs only elsewhere (has run in default: %s)', async (hasRun) => {
+  const { c, ops, load, start } = await setUp();
+  if (hasRun) await c.run((await start()).settings.close());
+  await start(price, { environment: 'prod', defaults: { amount: 1, currency: 'EUR' } });
+  const refusal = failure(/"prod".*"default": name the environment/, 'invalid-argument');
+  await expect(c.run(ops.config.set('cart', 'amount', 5))).rejects.toMatchObject(refusal);
+  await expect(load(corrected)).rejects.toMatchObject(refusal);
+  await c.run(ops.config.set({ service: 'cart', environment: 'default' }, 'amount', 5));
+  await start();
+  await c.run(ops.config.set('cart', 'amount', 6));
 });

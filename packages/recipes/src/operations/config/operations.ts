@@ -32,6 +32,7 @@ import { checkKeepingSecrets } from './lost-secrets.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
 import { assertAffected, awaitFirstRecord, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
 import {
+  assertDefaultIsRead,
   type ConfiguredServices,
   type Directory,
   directoryOf,
@@ -483,10 +484,10 @@ export class ConfigOperations {
       prefixes: [prefixBelow(place.layer, place.names)],
       build: (kvs: readonly KeyValue[]) => ({ kvs }),
     };
-    if ((await readListing(client, own, { deadlineMs, signal })).kvs.length > 0) return;
-    const directory = await readListing(client, directoryQuery, { deadlineMs, signal });
-    const mistake = isKnown(directory, place) ? undefined : mistakeIn(directory, target, use);
-    if (mistake === undefined) return;
+    const hasKeys = (await readListing(client, own, { deadlineMs, signal })).kvs.length > 0;
+    const directory = hasKeys ? undefined : await readListing(client, directoryQuery, { deadlineMs, signal });
+    const mistake = directory === undefined || isKnown(directory, place) ? undefined : mistakeIn(directory, target, use);
+    if (mistake === undefined) return use === 'read' ? undefined : await assertDefaultIsRead(client, target, { deadlineMs, signal });
     const { message, suggestion } = mistake;
     const advice = use !== 'read' ? `${suggestion === undefined ? '.' : ''} If the name is right, pass the option force` : '';
     throw suggestion === undefined ? invalidArgument(message + advice) : unknownNameError(message + advice, { suggestion });

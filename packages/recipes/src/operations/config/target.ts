@@ -1,11 +1,13 @@
-import type { KeyValue } from '@conclave/sdk';
+import { isConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
 import { reportPrefixes, reportsIn } from '../../config/reports/report.ts';
 import {
   isAuthorKey,
   type LayerAddress,
   locate,
+  namesIn,
   placeOf,
+  prefixBelow,
   prefixesAround,
   root,
   storedLayers,
@@ -15,7 +17,7 @@ import { markIn, secretRoot } from '../../config/storage/secrets.ts';
 import type { StoredLayer } from '../../config/values/setting.ts';
 import { assertName } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
-import type { Listing, ListQuery, Problem } from '../../core/listings/listing.ts';
+import { type Listing, type ListQuery, type Problem, readListing } from '../../core/listings/listing.ts';
 import { anything, OptionTable } from '../../core/options.ts';
 
 /** Layer in the store. A text is the name of a service in the environment `default`. */
@@ -169,6 +171,32 @@ export function isKnown({ services, environments }: Directory, { names: [environ
   return entry !== undefined && (instance === undefined || entry.instances.includes(instance));
 }
 
+function lacksEnvironment(target: SettingsTarget): boolean {
+  return typeof target === 'string' || (target.environment ?? target.subject) === undefined;
+}
+
+/** Rejects a change that falls to the environment `default`, if the service is only known to read another. */
+export async function assertDefaultIsRead(client: Namespace, target: SettingsTarget, options: RequestOptions): Promise<void> {
+  const [, service] = toPlace(target).names;
+  if (service === undefined || !lacksEnvironment(target)) return;
+  const start = prefixBelow('schema', []);
+  const { kvs } = await client.list(prefix(start), { ...options, keysOnly: true }).catch((error: unknown) => {
+    if (!isConclaveError(error, 'permission-denied')) throw error;
+    return { kvs: [] };
+  });
+  const reported = kvs.map(({ key }) => namesIn(key.slice(start.length).split('/').slice(0, 2)) ?? []);
+  const environments = new Set(reported.filter((names) => names[1] === service).map(([environment]) => environment));
+  const hasDefault = environments.delete('default');
+  if (environments.size === 0) return;
+  if (hasDefault) {
+    const { services } = await readListing(client, directoryQuery, options);
+    const running = services.filter((one) => one.service === service && one.processes > 0);
+    if (running.length === 0 || running.some(({ environment }) => environment === 'default')) return;
+  }
+  const others = [...environments].map((one) => JSON.stringify(one)).join(', ');
+  throw invalidArgument(`${JSON.stringify(service)} has reported in ${others}, and no process reports in "default": name the environment`);
+}
+
 /** Purpose of a target. A `pipeline` writes the settings of a service before its first deploy. */
 export type TargetUse = 'read' | 'write' | 'pipeline';
 
@@ -196,7 +224,7 @@ export function mistakeIn({ services, environments }: Directory, target: Setting
   // The instances of a service are known only if it reports.
   if (entry !== undefined)
     return instance === undefined || entry.processes === 0 ? undefined : suggest('instance', instance, entry.instances);
-  if (namesakes.length > 0 && (typeof target === 'string' || (target.environment ?? target.subject) === undefined))
+  if (namesakes.length > 0 && lacksEnvironment(target))
     return {
       message: `the store knows ${JSON.stringify(service)} only in ${namesakes.map((one) => JSON.stringify(one.environment)).join(', ')}: name the environment`,
     };
