@@ -485,7 +485,7 @@ export class FlagEditor {
     if (changes.length === 0) return;
     const names = changes.slice(0, faultsMax).map(({ name }) => name);
     const more = changes.length > faultsMax ? ` and ${changes.length - faultsMax} more` : '';
-    const message = `nothing was written, because the last change of ${names.join(', ')}${more} was no import: copy the stored definitions into the file, or pass the option overwrite to replace them`;
+    const message = `nothing was written, because the last change of ${names.join(', ')}${more} was no import: make the file agree with the stored flags, or pass the option overwrite to replace them`;
     throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
   }
 
