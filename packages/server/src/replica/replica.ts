@@ -93,6 +93,7 @@ export class Replica<R> {
   #ticksToLeave: number | undefined;
   #hasLeft = false;
   #leaderChanges = 0;
+  #onLeaderChange: (() => void) | undefined;
   /** Instant of the last change of leader or term. */
   #changedAt = 0;
   /** Time for which this member knew the leader before the present one; 0 if it has known none since its start. */
@@ -408,6 +409,11 @@ export class Replica<R> {
     await this.#context.log.close();
   }
 
+  /** Calls `listener` at every change of leader or term. There is at most one listener. */
+  onLeaderChange(listener: () => void): void {
+    this.#onLeaderChange = listener;
+  }
+
   /** Transfers leadership, by default to the member that lags least, which saves the others an election timeout. Raft gives up after one. */
   async handOver(target: MemberId | undefined = this.#transfer.bestTarget): Promise<void> {
     if (target === undefined) return;
@@ -502,6 +508,7 @@ export class Replica<R> {
     // Pending responses may come from a leader that was deposed before the request: repeat the requests.
     this.#reads.leaderChanged();
     this.#messaging.calls.leaderChanged();
+    this.#onLeaderChange?.();
     this.#leaderCalls.retry();
     this.#transfer.update();
   }

@@ -18,6 +18,7 @@ let isAtQuota: boolean;
 let isAboutDisk: boolean;
 let isStuck: boolean;
 let done: string[];
+let leaderChanged: () => void;
 
 beforeEach(() => {
   runtime = new VirtualRuntime();
@@ -46,6 +47,9 @@ function keep({ hasOlderMembers = false, alarmed = self, removed = new Set<bigin
       },
       get leader() {
         return leader;
+      },
+      onLeaderChange(listener) {
+        leaderChanged = listener;
       },
       handOver() {
         done.push('hands over');
@@ -167,5 +171,18 @@ test.each([true, false])('the leader clears the alarm of a member that is gone o
   expect(await didIn(10_000)).toEqual([]);
   removed.add(other);
   expect(await didIn(10_000)).toEqual(aboutDisk ? ['ends'] : []);
+  keeper.stop();
+});
+
+test('a full member acts as soon as it becomes the leader', async () => {
+  [leader, successor] = [other, other];
+  const keeper = keep();
+  fill();
+  expect(await didIn(1)).toEqual([]);
+  for (const action of ['hands over', 'raises']) {
+    leader = self;
+    leaderChanged();
+    expect(await didIn(1)).toEqual([action]);
+  }
   keeper.stop();
 });

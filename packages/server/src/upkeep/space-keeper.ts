@@ -21,7 +21,7 @@ export interface SpaceKeeperOptions {
   /** Returns whether a member was removed, or is not connected. */
   readonly isGone: (memberId: bigint) => boolean;
   readonly applier: Pick<Applier, 'alarms' | 'allows' | 'hasPutSinceAlarm'>;
-  readonly replica: Pick<Replica<Applied>, 'isLeader' | 'leader' | 'propose' | 'handOver'>;
+  readonly replica: Pick<Replica<Applied>, 'isLeader' | 'leader' | 'propose' | 'handOver' | 'onLeaderChange'>;
 }
 
 const { ACTIVATE, DEACTIVATE } = AlarmRequest_AlarmAction;
@@ -30,10 +30,7 @@ const encode = (action: AlarmRequest['action'], memberId: bigint): Uint8Array =>
 
 /** Milliseconds between checks. */
 const checkMs = 1000;
-/**
- * Milliseconds between checks on a full disk. Members often have equal disks that fill up at the same time. Then leadership must
- * pass through all of them, and the alarm be raised, before writes use up the reserved space.
- */
+/** Milliseconds between checks on a full disk. */
 const fullCheckMs = 50;
 /** Share of the quota above which the alarm is taken to be about the quota, and below which a server that compacts clears it. */
 const roomyShare = 0.9;
@@ -75,6 +72,11 @@ export class SpaceKeeper {
     this.#wasFull = (options.quotaShare?.() ?? 0) >= roomyShare;
     // Waits before it clears the alarm: space that a removed log file frees is used again at once.
     options.room.listen(() => this.#checkIn(options.room.isShort ? 0 : checkMs));
+    // Members often have equal disks that fill up at the same time. Then leadership must pass through all of them, and the alarm be
+    // raised, before writes use up the reserved space.
+    options.replica.onLeaderChange(() => {
+      if (options.room.isShort) this.#checkIn(0);
+    });
     this.#checkIn(checkMs);
   }
 
