@@ -61,9 +61,9 @@ test('shows the long wait for a lock on its page', async () => {
 });
 
 test('shows the time that an expiring key has left', async () => {
-  await client.put('cooldowns/ada', '', { ttlSeconds: 3_600 });
+  await client.put('cooldowns/ada', '', { ttlSeconds: 1_800 });
   await show(page, 'keys?key=cooldowns/ada');
-  await page.getByText(/^\d+\smin.* of 1\sh$/).waitFor();
+  await page.getByText(/^\d+\smin.* of 30\smin$/).waitFor();
 });
 
 test('finds a name of any recipe from the keyboard', async () => {
