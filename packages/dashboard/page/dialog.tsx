@@ -1,7 +1,7 @@
 /** Dialogs that confirm a change, and the message that follows it. */
 
 import type { Changed } from '@conclave/recipes/operations';
-import type { ComponentChildren, VNode } from 'preact';
+import type { ComponentChildren, TargetedFocusEvent, TargetedKeyboardEvent, TargetedMouseEvent, VNode } from 'preact';
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { call, session, useIsAway } from './connection.ts';
 import { sentence } from './format.ts';
@@ -12,16 +12,20 @@ import { StoreLabel } from './store-label.tsx';
 interface Toast {
   readonly text: string;
   readonly isError?: boolean;
+  /** Set if it stays until the next message replaces it. */
+  readonly isPending?: boolean;
   /** Revision of a change that can be undone. */
   readonly undo?: string | undefined;
 }
 
 const shownDialog = new State<VNode | undefined>(undefined);
 const toast = new State<Toast | undefined>(undefined);
+/** Button that opened the last dialog, followed by the elements that get the focus if it is gone, best first. */
+let focusPlaces: readonly (Element | null | undefined)[] = [];
 addEventListener('hashchange', () => {
   shownDialog.set(undefined);
   // Hides the toast, because on another screen its Undo button would seem to undo something else.
-  if (!toast.value?.isError) toast.set(undefined);
+  if (!toast.value?.isError && !toast.value?.isPending) toast.set(undefined);
 });
 
 /**
@@ -31,18 +35,35 @@ addEventListener('hashchange', () => {
 export function Action(props: { label: string; about?: string; kind?: 'primary' | 'danger'; dialog(): VNode }) {
   const { label, about, kind, dialog } = props;
   const isAway = useIsAway();
+  useLayoutEffect(() => () => queueMicrotask(restoreFocus), []);
   if (useValue(session)?.readOnly !== false) return null;
+  const open = (button: HTMLElement): void => {
+    const row = button.closest('tr, li');
+    focusPlaces = [button, row, row?.nextElementSibling, row?.previousElementSibling, button.closest('.card')];
+    shownDialog.set(dialog());
+  };
   return (
     <button
       type="button"
       class={kind}
       aria-label={about && `${label} ${about}`}
       disabled={isAway}
-      onClick={() => shownDialog.set(dialog())}
+      onKeyDown={(event) => event.repeat && event.key === 'Enter' && event.preventDefault()}
+      onClick={(event) => open(event.currentTarget)}
     >
       {label}
     </button>
   );
+}
+
+/** Moves the focus to a neighbour if the change has removed the button that had it. */
+function restoreFocus(): void {
+  if (focusPlaces[0]?.isConnected !== false || shownDialog.value !== undefined) return;
+  const place = [...focusPlaces, document.querySelector('h1')].find((one) => one?.isConnected);
+  focusPlaces = [];
+  if (document.activeElement !== document.body || !(place instanceof HTMLElement)) return;
+  place.tabIndex = -1;
+  place.focus({ preventScroll: true });
 }
 
 /** Checks a change after a pause in typing. Returns undefined until there is an answer for the current change. */
@@ -91,16 +112,26 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
   const [reason, setReason] = useState('');
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState<Error & { code?: string }>();
+  const isSent = useRef(false);
+  const hasActed = useRef(false);
   useLayoutEffect(() => {
     element.current?.showModal();
-    element.current?.querySelector<HTMLElement>('input, textarea, select, button')?.focus();
+    const field = firstField(element.current);
+    const hasOwnField = field !== null && field.closest('.reason') === null;
+    (hasOwnField ? field : element.current?.querySelector('h2'))?.focus();
+    hasActed.current = false;
+    return () => {
+      queueMicrotask(restoreFocus);
+      if (isSent.current) say({ text: 'The change is already under way, and cannot be cancelled.', isPending: true });
+    };
   }, []);
   const submit = async (): Promise<void> => {
-    if (isBusy || isBlocked || isAway) return;
+    if (isSent.current || isBlocked || isAway) return;
+    isSent.current = true;
     setBusy(true);
     setError(undefined);
     try {
-      const { revision } = await run(reason);
+      const { revision } = await run(reason).finally(() => (isSent.current = false));
       element.current?.close();
       say(
         revision === '0'
@@ -116,15 +147,22 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
   return (
     <dialog ref={element} aria-labelledby="dialog-title" onClose={() => shownDialog.set(undefined)}>
       <form
+        {...deliberateConfirmation(hasActed)}
         onSubmit={(event) => {
           event.preventDefault();
           void submit();
         }}
       >
         <StoreLabel />
-        <h2 id="dialog-title">{title}</h2>
+        <h2 id="dialog-title" tabIndex={-1}>
+          {title}
+        </h2>
         {children}
-        {journal !== 'none' && <Field label="Reason" hint="optional, kept in the list of changes" value={reason} onChange={setReason} />}
+        {journal !== 'none' && (
+          <div class="reason">
+            <Field label="Reason" hint="optional, kept in the list of changes" value={reason} onChange={setReason} />
+          </div>
+        )}
         {error && (
           <Notice tone="critical">
             <p role="alert">
@@ -150,6 +188,39 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
       </form>
     </dialog>
   );
+}
+
+function firstField(parent: Element | null): HTMLElement | null {
+  return parent?.querySelector('input, textarea, select') ?? null;
+}
+
+/**
+ * Returns the listeners of a form that keep the key or the double click that opened a dialog from confirming it. Enter counts only if it
+ * is not held down, and only after the person has done something else in the dialog.
+ */
+function deliberateConfirmation(hasActed: { current: boolean }) {
+  const acted = (): void => {
+    hasActed.current = true;
+  };
+  return {
+    onInput: acted,
+    onPointerDown: acted,
+    onFocusIn: ({ relatedTarget }: TargetedFocusEvent<HTMLFormElement>): void => {
+      // A window that gets the focus back has no related target.
+      if (relatedTarget !== null) acted();
+    },
+    onKeyDownCapture: (event: TargetedKeyboardEvent<HTMLFormElement>): void => {
+      const { key, repeat, ctrlKey, metaKey, target, currentTarget } = event;
+      // A person who begins to type gives the reason.
+      if (target instanceof HTMLHeadingElement && /^\S$/u.test(key) && !ctrlKey && !metaKey) firstField(currentTarget)?.focus();
+      if (key !== 'Enter' || (hasActed.current && !repeat)) return;
+      event.preventDefault();
+      event.stopPropagation();
+    },
+    onClick: (event: TargetedMouseEvent<HTMLFormElement>): void => {
+      if (event.detail > 1 && event.target instanceof HTMLButtonElement && event.target.type === 'submit') event.preventDefault();
+    },
+  };
 }
 
 interface FieldProps {
@@ -231,7 +302,7 @@ function say(message: Toast): void {
     if (document.querySelector('.toast:is(:hover, :focus-within)') === null) toast.set(undefined);
     else setTimeout(dismiss, 2_000);
   };
-  if (!message.isError) setTimeout(dismiss, 10_000);
+  if (!message.isError && !message.isPending) setTimeout(dismiss, 10_000);
 }
 
 export function Overlays() {
