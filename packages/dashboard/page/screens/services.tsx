@@ -259,32 +259,22 @@ function State({ instance: { state, whyNoCalls, health, override, hasLease } }: 
   );
 }
 
-function Controls({ service: { name: service, available }, instance }: { service: ServiceRow; instance: InstanceInfo }) {
-  const { id, override, whyNoCalls } = instance;
-  const seen = { service, id, ifRevision: override?.revision ?? '0' };
+function Controls({ service, instance }: Shown) {
+  const { id, override } = instance;
+  const seen = { service: service.name, id, ifRevision: override?.revision ?? '0' };
   const isDrained = override?.values.state !== undefined;
-  const draining = () => (
-    <Dialog
-      title={`Drain ${id}?`}
-      verb="Drain"
-      done={`${id} gets no new calls.`}
-      isDangerous={available === 1 && whyNoCalls === null}
-      run={(reason) => call('services.drain', { ...seen, reason })}
-    >
-      <p>Callers start no new calls to this instance until it is restored, also after a restart.</p>
-      {available === 1 && whyNoCalls === null && (
-        <Notice tone="warning">This is the last instance of {service} that gets calls. Its callers will fail.</Notice>
-      )}
-    </Dialog>
-  );
   return (
     <>
       {override !== null && override.values.state === undefined && (
         <Action label="Restore" about={id} dialog={() => <Restore {...seen} />} />
       )}
       {/* The same button does both, so that it keeps the focus. */}
-      <Action label={isDrained ? 'Restore' : 'Drain'} about={id} dialog={isDrained ? () => <Restore {...seen} /> : draining} />
-      <Action label="Weight" about={`of ${id}`} dialog={() => <Weight seen={seen} instance={instance} />} />
+      <Action
+        label={isDrained ? 'Restore' : 'Drain'}
+        about={id}
+        dialog={isDrained ? () => <Restore {...seen} /> : () => <Drain seen={seen} service={service} instance={instance} />}
+      />
+      <Action label="Weight" about={`of ${id}`} dialog={() => <Weight seen={seen} service={service} instance={instance} />} />
     </>
   );
 }
@@ -293,6 +283,37 @@ interface Seen {
   readonly service: string;
   readonly id: string;
   readonly ifRevision: string;
+}
+
+interface Shown {
+  readonly service: ServiceRow;
+  readonly instance: InstanceInfo;
+}
+
+/** Returns whether no other instance gets calls. Follows the store, because others may leave while a dialog is open. */
+function useIsLast({ service, instance }: Shown): boolean {
+  const live = useFeed('service', { name: service.name }, { search: `id=${instance.id}` }).value;
+  return (live?.summary ?? service).available === 1 && (live?.rows ?? [instance])[0]?.whyNoCalls === null;
+}
+
+function LastInstance({ service }: Pick<Seen, 'service'>) {
+  return <Notice tone="warning">This is the last instance of {service} that gets calls. Its callers will fail.</Notice>;
+}
+
+function Drain({ seen, ...shown }: Shown & { seen: Seen }) {
+  const isLast = useIsLast(shown);
+  return (
+    <Dialog
+      title={`Drain ${seen.id}?`}
+      verb="Drain"
+      done={`${seen.id} gets no new calls.`}
+      isDangerous={isLast}
+      run={(reason) => call('services.drain', { ...seen, reason })}
+    >
+      <p>Callers start no new calls to this instance until it is restored, also after a restart.</p>
+      {isLast && <LastInstance service={seen.service} />}
+    </Dialog>
+  );
 }
 
 function Restore(seen: Seen) {
@@ -308,20 +329,24 @@ function Restore(seen: Seen) {
   );
 }
 
-function Weight({ seen, instance: { id, weight, own } }: { seen: Seen; instance: InstanceInfo }) {
+function Weight({ seen, ...shown }: Shown & { seen: Seen }) {
+  const { id, weight, own } = shown.instance;
   const [text, setText] = useState(`${weight}`);
   const given = text.trim() === '' ? null : Number(text);
   const isValid = given === null || (Number.isFinite(given) && given >= 0);
+  const endsAllCalls = useIsLast(shown) && (given ?? own.weight) === 0;
   return (
     <Dialog
       title={`Weight of ${id}`}
       verb="Set the weight"
       done={`${id} has the weight ${given ?? own.weight}.`}
       isBlocked={!isValid}
+      isDangerous={endsAllCalls}
       run={(reason) => call('services.weight', { ...seen, weight: given, reason })}
     >
       <p>An instance with twice the weight gets twice the calls. With 0 it gets none.</p>
       <Field label="Weight" hint={`leave it empty for its own weight, ${own.weight}`} value={text} onChange={setText} />
+      {endsAllCalls && <LastInstance service={seen.service} />}
       {!isValid && <Notice tone="critical">The weight must be a number of 0 or more, such as 2 or 0.5.</Notice>}
     </Dialog>
   );

@@ -31,8 +31,8 @@ export function servicesView(list: ServiceList, window: Window): Rows<ServiceRow
 
 export function serviceView(service: ServiceDetails, window: Window): ServiceView {
   const { instances, unusedOverrides } = service;
-  // The links of zones and versions ask for exactly one, as `zone=eu-1`.
-  const [, field, exactly] = /^(zone|version)=(.*)$/s.exec(window.search ?? '') ?? [];
+  // Links and dialogs ask for exactly one value, as `zone=eu-1`.
+  const [, field, exactly] = /^(id|zone|version)=(.*)$/s.exec(window.search ?? '') ?? [];
   const among = field === undefined ? instances : instances.filter((one) => one[field as 'zone'] === exactly);
   const list = rowsOf(among, field === undefined ? window : { ...window, search: '' }, {
     wordsOf: (one) => [one.id, one.address, one.zone, one.version, one.state, processText(one.process), ...one.tags],
