@@ -3,13 +3,9 @@ import type { ProcessInfo } from '@conclave/recipes/operations';
 const numbers = new Intl.NumberFormat('en', { maximumFractionDigits: 1 });
 const times = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'long' });
 const clockTimes = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium', hourCycle: 'h23' });
-const dayTimes = new Intl.DateTimeFormat(undefined, {
-  month: 'short',
-  day: 'numeric',
-  hour: '2-digit',
-  minute: '2-digit',
-  hourCycle: 'h23',
-});
+const dayAndTime = { month: 'short', day: 'numeric', hour: '2-digit', minute: '2-digit', hourCycle: 'h23' } as const;
+const dayTimes = new Intl.DateTimeFormat(undefined, dayAndTime);
+const zonedTimes = new Intl.DateTimeFormat(undefined, { ...dayAndTime, second: '2-digit', timeZoneName: 'short' });
 
 export function number(value: number): string {
   return numbers.format(value);
@@ -42,6 +38,11 @@ export function elapsed(ms: number): string {
 
 export function fullTime(at: number): string {
   return times.format(at);
+}
+
+/** Returns the day, the time and the browser's time zone, without the year. */
+export function zonedTime(at: number): string {
+  return zonedTimes.format(at);
 }
 
 export function clockTime(at: number, hasDay = false): string {

@@ -4,7 +4,7 @@ import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { Charts } from '../charts.tsx';
 import { call, now, useFeed, type View } from '../connection.ts';
 import { Action, Choice, Dialog } from '../dialog.tsx';
-import { clockTime, count, duration, elapsed, fullTime } from '../format.ts';
+import { clockTime, count, duration, elapsed, fullTime, zonedTime } from '../format.ts';
 import { Author, Badge, Card, Detail, Empty, Facts, Heading, Loaded, Muted, Notice, Process, Time, type Tone } from '../parts.tsx';
 import { linkTo, replaceParameters, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
@@ -80,7 +80,7 @@ function All() {
                           <Muted>never</Muted>
                         ) : (
                           <>
-                            <Badge tone={tones[run.result]}>{run.result}</Badge> <Time at={run.startedAt} />
+                            <Badge tone={tones[run.result]}>{run.result}</Badge> <ExactTime at={run.startedAt} />
                           </>
                         ),
                     },
@@ -146,13 +146,21 @@ function One({ name }: { name: string }) {
 }
 
 function Job({ job }: { job: JobRow }) {
-  const { name, definition, pause, requests, overdueSince, runs, absence } = job;
+  const { name, definition, pause, requests, overdueSince, running, runs, absence } = job;
   return (
     <>
       {absence && <AbsenceNotice kind="job" absence={absence} />}
       {overdueSince && !absence && (
         <Notice tone="critical">
-          A run was due <Time at={overdueSince} /> and has not started. Check that a process with this job is running.
+          A run was due <Time at={overdueSince} /> and has not started.{' '}
+          {running === null ? (
+            'Check that a process with this job is running.'
+          ) : (
+            <>
+              The last run began <Time at={running.startedAt} />, and has not ended. Find out why it takes so long, and give the schedule a{' '}
+              <code>timeLimitMs</code>.
+            </>
+          )}
         </Notice>
       )}
       {pause && (
@@ -193,13 +201,13 @@ function Job({ job }: { job: JobRow }) {
               kind: 'name',
               cell: ({ dueAt, request }) => (
                 <span title={fullTime(Date.parse(dueAt))}>
-                  {clockTime(Date.parse(dueAt), Math.abs(now() - Date.parse(dueAt)) > 43_200_000)}
+                  {zonedTime(Date.parse(dueAt))}
                   {request && <Detail>requested by {request.by ?? 'unknown'}</Detail>}
                 </span>
               ),
             },
             { title: 'Result', kind: 'wide', cell: (run) => <Result run={run} /> },
-            { title: 'Started', cell: ({ startedAt }) => <Time at={startedAt} /> },
+            { title: 'Started', cell: ({ startedAt }) => <ExactTime at={startedAt} /> },
             {
               title: 'Took',
               kind: 'number',
@@ -271,7 +279,16 @@ function Pattern({ job: { definition } }: { job: JobInfo }) {
 function Next({ job: { pause, nextAt, definition, absence } }: { job: JobRow }) {
   if (absence !== null && !absence.isUncertain) return <Muted>no process</Muted>;
   if (pause !== null) return <Muted>paused</Muted>;
-  return nextAt === null && definition !== null ? <Muted>never</Muted> : <Time at={nextAt} />;
+  return nextAt === null && definition !== null ? <Muted>never</Muted> : <ExactTime at={nextAt} />;
+}
+
+function ExactTime({ at }: { at: string | null }) {
+  return (
+    <>
+      <Time at={at} />
+      {at && <Detail>{zonedTime(Date.parse(at))}</Detail>}
+    </>
+  );
 }
 
 function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
@@ -313,7 +330,8 @@ function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
   );
 }
 
-function Controls({ job: { name, pause, definition, absence } }: { job: JobRow }) {
+function Controls({ job }: { job: JobRow }) {
+  const { name, pause, definition, absence } = job;
   const ignored = definition === null && (
     <Notice tone="warning">Only processes on an older version have run this job, and they ignore this.</Notice>
   );
@@ -323,7 +341,25 @@ function Controls({ job: { name, pause, definition, absence } }: { job: JobRow }
       {ignored}
     </Dialog>
   );
-  const resuming = () => (
+  return (
+    <>
+      <Action label={absence ? 'Request a run' : 'Run now'} about={name} dialog={() => <Run name={name} hasProcess={!absence} />} />
+      {pause === null ? (
+        <Action label="Pause" about={name} dialog={pausing} />
+      ) : (
+        <Action label="Resume" about={name} dialog={() => <Resume job={job} />} />
+      )}
+      {absence && <Forget kind="job" absence={absence} />}
+    </>
+  );
+}
+
+function Resume({ job }: { job: JobRow }) {
+  const { name, pause, definition } = job;
+  // Another time of the pattern may pass while the dialog is open.
+  const { runsAtResume } = useFeed('jobs', {}, { name }).value?.rows[0] ?? job;
+  const runs = `${runsAtResume === 100 ? 'at least ' : ''}${count(runsAtResume, 'run')}`;
+  return (
     <Dialog
       title={`Resume ${name}?`}
       verb="Resume"
@@ -331,22 +367,13 @@ function Controls({ job: { name, pause, definition, absence } }: { job: JobRow }
       run={(reason) => call('jobs.resume', { name, pausedAt: pause?.at ?? null, reason })}
     >
       <p>
-        {
-          {
-            skip: 'The times of the pause are skipped.',
-            last: 'The last time of the pause runs now.',
-            all: 'All times of the pause run now.',
-          }[definition?.missed ?? 'skip']
-        }
+        {runsAtResume > 0
+          ? `This starts ${runs} now, for ${definition?.missed === 'last' ? 'the last time' : 'the times'} of the pause.`
+          : (definition?.missed ?? 'skip') === 'skip'
+            ? 'The times of the pause are skipped.'
+            : 'No time fell into the pause, so nothing runs before the next time.'}
       </p>
     </Dialog>
-  );
-  return (
-    <>
-      <Action label={absence ? 'Request a run' : 'Run now'} about={name} dialog={() => <Run name={name} hasProcess={!absence} />} />
-      {pause === null ? <Action label="Pause" about={name} dialog={pausing} /> : <Action label="Resume" about={name} dialog={resuming} />}
-      {absence && <Forget kind="job" absence={absence} />}
-    </>
   );
 }
 

@@ -8,6 +8,7 @@ import { presenceRootOf } from '../../core/presence/presence.ts';
 import { keysOf, nameIn, onceDoneRoot, onceQueueRoot, scheduleRoot } from '../../jobs/layout.ts';
 import { tokenOfMark } from '../../jobs/once.ts';
 import { isoOf, type JobOrder, type JobRun } from '../../jobs/run.ts';
+import { lastOf } from '../../jobs/run-record.ts';
 import {
   expectedAt,
   isFailing,
@@ -31,6 +32,8 @@ export interface JobInfo {
   readonly nextAt: string | null;
   /** Null if the job is not paused. */
   readonly pause: JobOrder | null;
+  /** Number of runs that the end of the pause would start now, by the option `missed`. Counts up to 100. */
+  readonly runsAtResume: number;
   /** Requests that no process has taken yet, oldest first. */
   readonly requests: readonly WaitingRequest[];
   /** Run whose body is running now. */
@@ -63,6 +66,8 @@ export interface OnceInfo {
 
 /** Interval at which a feed checks what is next and what is overdue. */
 const refreshMs = 1_000;
+/** Most times of a pause that are counted. */
+const pausedTimesMax = { skip: 0, last: 1, all: 100 };
 
 /** Keys of a job in their parsed form, which stays valid for as long as they do not change. */
 interface Parsed {
@@ -72,6 +77,8 @@ interface Parsed {
   readonly timetable: Timetable | undefined;
   readonly problems: readonly Problem[];
   readonly expectedAt: number | undefined;
+  /** Times of the pattern that have passed in the pause. Kept, because the library is slow. */
+  readonly pausedTimes: number[];
 }
 
 export function jobQuery(selection: Selection, client: Namespace): ListQuery<{ readonly jobs: readonly JobInfo[] } & Absences> {
@@ -135,7 +142,19 @@ async function parse({ runtime }: Namespace, name: string, kvs: readonly KeyValu
   } catch {
     problems.push({ code: 'invalid-value', key: keys.definition, message: 'the pattern or the time zone is not valid: delete the key' });
   }
-  return { kvs, stored, runs: runsOf(stored), timetable, problems, expectedAt: expectedAt(stored, definition, timetable) };
+  return { kvs, stored, runs: runsOf(stored), timetable, problems, expectedAt: expectedAt(stored, definition, timetable), pausedTimes: [] };
+}
+
+function runsAtResume({ stored: { pause, definition, record }, timetable, pausedTimes }: Parsed, now: number): number {
+  if (pause === undefined || definition === undefined) return 0;
+  // A pause that was written by hand has no time.
+  const start = pause.at === null ? ((record && lastOf(record)) ?? Date.parse(definition.since)) : Date.parse(pause.at);
+  while (pausedTimes.length < pausedTimesMax[definition.missed]) {
+    const next = timetable?.after(pausedTimes.at(-1) ?? start);
+    if (next === undefined || next > now) break;
+    pausedTimes.push(next);
+  }
+  return pausedTimes.length;
 }
 
 function infoOf(name: string, job: Parsed, now: number): JobInfo {
@@ -147,6 +166,7 @@ function infoOf(name: string, job: Parsed, now: number): JobInfo {
     definition: stored.definition ?? null,
     nextAt: next === undefined ? null : isoOf(next),
     pause: stored.pause ?? null,
+    runsAtResume: runsAtResume(job, now),
     requests: stored.requests,
     running: runs.find(({ result }) => result === 'running') ?? null,
     isOverdue,
