@@ -9,11 +9,14 @@ interface KindView {
 }
 
 const filtered = ({ name }: NameInfo): Parameters => ({ q: name });
+const withinOwner = ({ name, owner }: NameInfo): Parameters => ({ name: owner, q: name });
 
 /** Tells the search where a name leads, and the menu which screens have nothing to show. */
 export const nameKinds: Readonly<Record<NameKind, KindView>> = {
   application: { label: 'Application', screen: 'apps' },
+  host: { label: 'Host', screen: 'apps', parametersOf: withinOwner },
   service: { label: 'Service', screen: 'services' },
+  instance: { label: 'Instance', screen: 'services', parametersOf: withinOwner },
   job: { label: 'Job', screen: 'jobs' },
   once: { label: 'One-time job', screen: 'jobs', parametersOf: filtered },
   queue: { label: 'Queue', screen: 'queues' },
@@ -47,6 +50,6 @@ export function linkToName(name: NameInfo): string {
 
 /** Returns whether a screen shows recipes, and all of them are among the kinds. */
 export function showsOnly(screen: string, kinds: readonly string[]): boolean {
-  const own = Object.entries(nameKinds).filter(([, view]) => view.screen === screen);
+  const own = Object.entries(nameKinds).filter(([, view]) => view.screen === screen && view.parametersOf !== withinOwner);
   return own.length > 0 && own.every(([kind]) => kinds.includes(kind));
 }

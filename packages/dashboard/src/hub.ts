@@ -211,8 +211,10 @@ export class Hub {
   /** Returns the last known value of a source that has failed or is out of sync. Undefined while its value is current. */
   #oldValueOf(name: FeedRequest['name'], { value, failure, last }: Source): Known | undefined {
     // These feeds describe the outage itself, so an old value would mislead.
-    if (last === undefined || name === 'cluster' || name === 'doctor' || name === 'chart') return undefined;
+    if (name === 'cluster' || name === 'doctor' || name === 'chart') return undefined;
     const { isDown, servedAt } = this.#store;
+    // A feed that was opened in the outage can have a value from the watches that it shares with others.
+    if (last === undefined) return isDown && servedAt && value?.isSynced === false ? { value, knownAt: servedAt } : undefined;
     if (!isDown && failure === undefined && value?.isSynced !== false) return undefined;
     // A silent store is noticed late, so a value counts as current only until the cluster last served.
     const knownAt = Math.min(last.knownAt ?? this.#context.client.runtime.wall(), (isDown && servedAt) || Number.POSITIVE_INFINITY);

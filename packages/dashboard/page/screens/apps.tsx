@@ -106,7 +106,7 @@ function One({ name }: { name: string }) {
                 The store shows nothing of this application. Either all its processes have ended, or the name is wrong.
               </Notice>
             )}
-            {app !== null && <Parts app={app} isPending={isPending} />}
+            {app !== null && <Parts app={app} isPending={isPending} hidden={hidden} />}
           </>
         )}
       </Loaded>
@@ -114,8 +114,9 @@ function One({ name }: { name: string }) {
   );
 }
 
-function Parts({ app, isPending }: { app: App; isPending: boolean }) {
+function Parts({ app, isPending, hidden }: { app: App; isPending: boolean; hidden: readonly HiddenPart[] }) {
   const { findings, counts, history } = app;
+  const areChangesUnknown = hidden.some(({ area }) => area === 'changes');
   return (
     <>
       <Card>
@@ -124,7 +125,11 @@ function Parts({ app, isPending }: { app: App; isPending: boolean }) {
             Processes: number(counts.processes),
             ...(counts.instances + app.emptyServices.rows.length > 0 && { 'Healthy instances': <Available app={app} hasService /> }),
             ...(app.versions.length > 0 && { Versions: <Versions app={app} /> }),
-            'Last change': history.changes[0] ? <Time at={history.changes[0].at} /> : <Muted>{isPending ? '…' : 'none recently'}</Muted>,
+            'Last change': history.changes[0] ? (
+              <Time at={history.changes[0].at} />
+            ) : (
+              <Muted>{isPending ? '…' : areChangesUnknown ? 'unknown' : 'none recently'}</Muted>
+            ),
           }}
         />
       </Card>
@@ -141,7 +146,9 @@ function Parts({ app, isPending }: { app: App; isPending: boolean }) {
         {history.changes.length > 0 ? (
           <History list={history} />
         ) : (
-          !isPending && <p class="none">No recent change concerns this application.</p>
+          !isPending && (
+            <p class="none">{areChangesUnknown ? 'The changes could not be read.' : 'No recent change concerns this application.'}</p>
+          )
         )}
       </Card>
     </>

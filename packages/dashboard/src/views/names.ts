@@ -11,7 +11,7 @@ export interface FoundNames {
   readonly isPending: boolean;
 }
 
-/** Kinds in the order in which equally good matches are listed, after the applications. */
+/** Kinds in the order in which equally good matches are listed, after the applications and before hosts and instances. */
 export const recipeKinds: readonly NameKind[] = [
   'service',
   'job',
@@ -40,7 +40,7 @@ export function namesView({ names, incomplete, isPending }: NameList & { readonl
   const ranked = found.map((one) => {
     const name = one.name.toLowerCase();
     const fit = name === text ? 0 : name.startsWith(text) ? 1 : name.includes(text) ? 2 : 3;
-    return { one, rank: fit * 100 + recipeKinds.indexOf(one.kind) };
+    return { one, rank: fit * 100 + (one.owner === undefined ? recipeKinds.indexOf(one.kind) : recipeKinds.length) };
   });
   const rows = ranked.sort((one, other) => one.rank - other.rank).slice(0, rowsMax);
   return { search, rows: rows.map(({ one }) => one), matching: found.length, incomplete, isPending };

@@ -13,6 +13,7 @@ import { sharedFeed } from '../core/shared-feed.ts';
 import type { Area } from '../doctor/finding.ts';
 import type { DoctorOperations } from '../doctor/operations.ts';
 import type { Survey } from '../doctor/survey.ts';
+import type { NameInfo } from '../names/places.ts';
 import type { AppDetails, AppList, HiddenPart } from './app.ts';
 import { type Application, compare } from './application.ts';
 import { Fleet } from './fleet.ts';
@@ -144,6 +145,26 @@ export class AppOperations {
     };
   }
 
+  /**
+   * Returns the names of the applications, and of their hosts and instances.
+   *
+   * @internal
+   */
+  async names(options: CallOptions): Promise<Omit<AppList, 'apps'> & { readonly names: readonly NameInfo[] }> {
+    const survey = assertAnswered(await this.#doctor.survey(options));
+    const names = [...new Fleet(survey).apps.values()].flatMap((app): NameInfo[] => {
+      const { name, processes, services } = app.info(false);
+      return [
+        { kind: 'application', name },
+        ...processes.map(({ host }): NameInfo => ({ kind: 'host', name: host, owner: name })),
+        ...services.flatMap((service) =>
+          service.instances.map(({ id }): NameInfo => ({ kind: 'instance', name: id, owner: service.name })),
+        ),
+      ];
+    });
+    return { ...headOf(survey), names };
+  }
+
   /** Starts again after an error, because the rest of the answer goes on without the changes. */
   async #followChanges({ signal }: ListingSource, note: (journal: Journal) => void): Promise<void> {
     for (; !signal.aborted; await pause(this.#client, retryMs, signal)) {
@@ -202,12 +223,13 @@ function detailsOf(name: string, survey: Survey, journal: Journal | undefined): 
     changes: app === undefined ? [] : all.filter((change) => concerns(change, app, fleet)).slice(0, changesMax),
     unknownLeaders: fleet.unknownLeaders,
     ...head,
-    hidden: journal === undefined ? head.hidden : [...head.hidden, ...hiddenIn(journal)],
+    hidden: [...head.hidden, ...hiddenIn(journal, survey)],
     isPending: head.isPending || (journal === undefined && survey.outage === undefined),
   };
 }
 
-function hiddenIn(journal: Journal): HiddenPart[] {
+function hiddenIn(journal: Journal | undefined, { outage }: Survey): HiddenPart[] {
+  if (journal === undefined) return outage === undefined ? [] : [{ area: 'changes', isDenied: false, reason: outage }];
   if (!('changes' in journal)) return [journal];
   const denial = journal.problems.find(({ code }) => code === 'permission-denied');
   return denial === undefined ? [] : [{ area: 'changes', isDenied: true, reason: denial.message }];

@@ -16,7 +16,7 @@ async function putAll(client: Client, keys: readonly string[]): Promise<void> {
 
 test('lists the names of every recipe', async () => {
   await using c = await cluster({ size: 1 });
-  const client = await c.client({ identity: { application: 'cart' } });
+  const client = await c.client({ identity: { application: 'cart', host: 'web-1' } });
   const ops = operations(client);
   const name = 'eu/50%';
   expect(await c.run(ops.names.list())).toMatchObject({ names: [], incomplete: [], problems: [] });
@@ -48,6 +48,8 @@ test('lists the names of every recipe', async () => {
     { kind: 'application', name: 'cart' },
     { kind: 'election', name: 'scheduler' },
     { kind: 'flag', name, project: 'shop' },
+    { kind: 'host', name: 'web-1', owner: 'cart' },
+    { kind: 'instance', name: '10.0.0.7:80', owner: name },
     { kind: 'setting', name: 'http.retries', target: { layer: 'service', environment: 'default', service: 'cart' } },
     { kind: 'setting', name: 'region', target: { layer: 'shared' } },
   ]);

@@ -25,7 +25,8 @@ export interface NameList extends Listing {
   readonly incomplete: readonly NameKind[];
 }
 
-const allKinds: readonly NameKind[] = [...(Object.keys(places) as NameKind[]), 'lock', 'election', 'application'];
+const appKinds: readonly NameKind[] = ['application', 'host', 'instance'];
+const allKinds: readonly NameKind[] = [...(Object.keys(places) as NameKind[]), 'lock', 'election', ...appKinds];
 const limitMax = 10_000;
 /** Most requests for the keys below one root. */
 const pagesMax = 200;
@@ -64,9 +65,9 @@ export class NameOperations {
   }
 
   /**
-   * Returns the names that the user may read. Its work is bounded: it skips the items of queues and the instances of services, and
+   * Returns the names that the user may read. Its work is bounded: it skips the items of queues, and
    * looks for locks and elections only if the store has at most twice as many leases as `limit`, or 100, and for at most 10 s.
-   * Applications take as long as `apps.list`, and also at most 10 s.
+   * Applications, hosts and instances take as long as `apps.list`, and also at most 10 s.
    *
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
@@ -77,7 +78,7 @@ export class NameOperations {
       await Promise.all([
         ...kinds.map((kind) => reading.readPlaces(kind)),
         (kinds.includes('lock') || kinds.includes('election')) && reading.readWaitlists(),
-        kinds.includes('application') && reading.readApplications(this.#apps),
+        kinds.some((kind) => appKinds.includes(kind)) && reading.readApplications(this.#apps),
       ]);
       return reading.result();
     } catch (error) {
@@ -135,11 +136,11 @@ class Reading {
   }
 
   async readApplications(operations: AppOperations): Promise<void> {
-    await this.#withinTime(['application'], async (request) => {
-      const { apps, hidden, ...listing } = await operations.list(request);
+    await this.#withinTime(appKinds, async (request) => {
+      const { names, hidden, ...listing } = await operations.names(request);
       this.#note([], listing);
-      if (hidden.length > 0) this.#giveUp(['application']);
-      for (const { name } of apps) this.#add({ kind: 'application', name });
+      if (hidden.length > 0) this.#giveUp(appKinds);
+      for (const name of names) this.#add(name);
     });
   }
 

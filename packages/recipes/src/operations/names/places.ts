@@ -20,7 +20,9 @@ import type { SettingsNames } from '../config/target.ts';
 /** Later releases may add kinds. */
 export type NameKind =
   | 'application'
+  | 'host'
   | 'service'
+  | 'instance'
   | 'job'
   | 'once'
   | 'queue'
@@ -41,6 +43,8 @@ export interface NameInfo {
   readonly kind: NameKind;
   /** For a setting, its path. */
   readonly name: string;
+  /** Set for a host: an application that runs on it. Set for an instance: its service. */
+  readonly owner?: string;
   /** Set for a flag. */
   readonly project?: string;
   /** Set for a setting: the layer that has it, or the service whose schema does. */
@@ -57,7 +61,7 @@ export interface Place {
   namesIn(kv: KeyValue): readonly Name[];
 }
 
-/** Applications, locks and elections have no place, because their keys can be anywhere. */
+/** Locks, elections, and applications with their hosts and instances have no place, because their keys can be anywhere. */
 export const places = {
   service: folders(servicesRoot, presenceRootOf('service')),
   job: folders(`${scheduleRoot}jobs/`, recordRoot),
