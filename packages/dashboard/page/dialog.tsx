@@ -91,22 +91,23 @@ export function useCanWrite(): boolean {
   return useValue(session)?.readOnly === false && !isAway;
 }
 
-interface DialogProps {
+interface DialogProps<Result> {
   readonly title: string;
   /** Label of the button that makes the change. */
   readonly verb: string;
   /** Message after the change. */
-  readonly done: string;
+  readonly done: string | ((result: Result) => string);
   readonly isDangerous?: boolean;
   readonly isBlocked?: boolean;
   /** `undoable` and `recorded` changes go into the journal, and ask for a reason. Default: `undoable`. */
   readonly journal?: 'undoable' | 'recorded' | 'none';
   /** Resolves without a revision if the change has only begun. */
-  run(reason: string): Promise<Partial<Changed>>;
+  run(reason: string): Promise<Result>;
   readonly children?: ComponentChildren;
 }
 
-export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'undoable', run, children }: DialogProps) {
+export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Result>) {
+  const { title, verb, done, isDangerous, isBlocked, journal = 'undoable', run, children } = props;
   const element = useRef<HTMLDialogElement>(null);
   const isAway = useIsAway();
   const [reason, setReason] = useState('');
@@ -131,12 +132,13 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
     setBusy(true);
     setError(undefined);
     try {
-      const { revision } = await run(reason).finally(() => (isSent.current = false));
+      const result = await run(reason).finally(() => (isSent.current = false));
+      const { revision } = result;
       element.current?.close();
       say(
         revision === '0'
           ? { text: 'Nothing to change: it was already in that state.' }
-          : { text: done, undo: journal === 'undoable' ? revision : undefined },
+          : { text: typeof done === 'string' ? done : done(result), undo: journal === 'undoable' ? revision : undefined },
       );
     } catch (caught) {
       if (element.current?.open) setError(caught as Error);

@@ -4,7 +4,7 @@ import type { QueueItemInfo, QueueItemState, WorkQueueInfo } from '@conclave/rec
 import { useState } from 'preact/hooks';
 import { call, useFeed } from './connection.ts';
 import { Action, Dialog } from './dialog.tsx';
-import { cut, indented, number, size } from './format.ts';
+import { count, cut, indented, number, size } from './format.ts';
 import { Badge, Code, Detail, Loaded, Muted, Notice, Process, Time } from './parts.tsx';
 import { linkTo, linkWith, useParameter } from './place.ts';
 import { Table } from './table.tsx';
@@ -21,8 +21,11 @@ const states: Readonly<Record<QueueItemState, { readonly label: string; readonly
   dead: { label: 'Dead', empty: 'No item has used up its attempts.' },
 };
 
+/** Queue with the revision at which its items were counted. */
+export type CountedQueue = WorkQueueInfo & { readonly seenAt: string };
+
 /** @param queue - undefined until the items are counted */
-export function QueueItems({ name, queue }: { name: string; queue: WorkQueueInfo | undefined }) {
+export function QueueItems({ name, queue }: { name: string; queue: CountedQueue | undefined }) {
   const given = useParameter('state') ?? '';
   const state = Object.hasOwn(states, given) ? (given as QueueItemState) : 'waiting';
   const after = useParameter('after');
@@ -44,7 +47,7 @@ export function QueueItems({ name, queue }: { name: string; queue: WorkQueueInfo
             </a>
           ))}
         </nav>
-        <div class="tools">{queue && (state === 'dead' && queue.dead > 1 ? <AllLetters name={name} /> : <Summary queue={queue} />)}</div>
+        <div class="tools">{queue && (state === 'dead' && queue.dead > 1 ? <AllLetters queue={queue} /> : <Summary queue={queue} />)}</div>
       </header>
       <Loaded answer={answer}>
         {({ items }) => (
@@ -212,28 +215,32 @@ function Remove({ name, item }: ItemProps) {
   return <Action label="Remove" about={item.id} kind="danger" dialog={dialog} />;
 }
 
-function AllLetters({ name }: { name: string }) {
-  const subject = `all dead letters of ${name}`;
+function AllLetters({ queue: { name, dead, seenAt } }: { queue: CountedQueue }) {
+  const letters = (amount: number): string => `${count(amount, 'dead letter')} of ${name}`;
+  const later = <Detail>Items that fail from now on stay dead letters.</Detail>;
   const retry = () => (
     <Dialog
-      title={`Retry ${subject}?`}
+      title={`Retry ${letters(dead)}?`}
       verb="Retry"
-      done={`Queued ${subject} again.`}
+      done={(changed) => `Queued ${letters(changed.count)} again.`}
       journal="recorded"
-      run={(reason) => call('queues.retry', { name, reason })}
+      run={(reason: string) => call('queues.retry', { name, seenAt, reason })}
     >
-      <p>Each item goes to the end of its priority, and has all its attempts again.</p>
+      <p>Each item goes to the end of its priority, and has all its attempts again.{later}</p>
     </Dialog>
   );
   const discard = () => (
     <Dialog
-      title={`Remove ${subject}?`}
+      title={`Remove ${letters(dead)}?`}
       verb="Remove the items"
-      done={`Removed ${subject}.`}
+      done={(changed) => `Removed ${letters(changed.count)}.`}
       isDangerous
       journal="recorded"
-      run={(reason) => call('queues.discard', { name, reason })}
+      run={(reason: string) => call('queues.discard', { name, seenAt, reason })}
     >
+      <p>
+        This deletes {count(dead, 'item')}.{later}
+      </p>
       <Notice tone="warning">Their work will never be done. This cannot be undone.</Notice>
     </Dialog>
   );

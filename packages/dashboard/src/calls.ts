@@ -40,9 +40,13 @@ interface Instance extends Seen {
   readonly id: string;
 }
 
-/** Dead letters of a queue. Without ids, all of them. */
-interface Letters {
-  readonly name: string;
+/** Queue at the revision at which the person saw its counts. */
+interface SeenQueue extends Named {
+  readonly seenAt: string;
+}
+
+/** Dead letters of a queue. Without ids, all that the person saw. */
+interface Letters extends SeenQueue {
   readonly ids?: readonly string[] | undefined;
 }
 
@@ -112,14 +116,14 @@ export const calls = {
   'barriers.remove': write((ops, { name, kind }: Named & { kind: 'barrier' | 'latch' }, by) => ops.barriers.remove(name, { kind, ...by })),
   'counters.set': write((ops, { name, value }: Named & { value: number }, by) => ops.counters.set(name, value, by)),
   'counters.raise': write((ops, { name, value }: Named & { value: number }, by) => ops.counters.raise(name, value, by)),
-  'queues.retry': write((ops, { name, ids }: Letters, by) => ops.queues.retry(name, { ids, ...by })),
-  'queues.discard': write((ops, { name, ids }: Letters, by) => ops.queues.discard(name, { ids, ...by })),
+  'queues.retry': write((ops, { name, ids, seenAt }: Letters, by) => ops.queues.retry(name, { ids, seenAt, ...by })),
+  'queues.discard': write((ops, { name, ids, seenAt }: Letters, by) => ops.queues.discard(name, { ids, seenAt, ...by })),
   'queues.retryItem': write((ops, { name, item }: QueueItem, by) => ops.queues.retryItem(name, item, by)),
   'queues.removeItem': write((ops, { name, item }: QueueItem, by) => ops.queues.removeItem(name, item, by)),
   'queues.runItem': write((ops, { name, item }: QueueItem, by) => ops.queues.runItem(name, item, by)),
   'queues.pause': write((ops, { name }: Named, by) => ops.queues.pause(name, by)),
   'queues.resume': write((ops, { name, ifRevision }: Named & Seen, by) => ops.queues.resume(name, { ifRevision, ...by })),
-  'queues.purge': write((ops, { name }: Named, by) => ops.queues.purge(name, by)),
+  'queues.purge': write((ops, { name, seenAt }: SeenQueue, by) => ops.queues.purge(name, { seenAt, ...by })),
   'services.drain': write((ops, { service, id, ifRevision }: Instance, by) => ops.services.drain(service, id, { ifRevision, ...by })),
   'services.restore': write((ops, { service, id, ifRevision }: Instance, by) => ops.services.restore(service, id, { ifRevision, ...by })),
   'services.weight': write((ops, { service, id, weight, ifRevision }: Instance & { weight: number | null }, by) =>

@@ -119,7 +119,7 @@ export const feeds = {
   ),
   queue: live(
     ({ ops }, { name }: Named) => ops.queues.watchOne(`${name}`),
-    ({ queue }) => ({ queue }),
+    ({ queue, revision }) => ({ queue, seenAt: revision }),
   ),
   queueItems: live(
     ({ ops }, { name, state, after }: Named & Pick<QueueItemFilter, 'state' | 'after'>) =>

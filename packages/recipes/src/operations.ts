@@ -155,6 +155,7 @@ export type { QueueItemFilter, QueueItemInfo, QueueItemPage } from './operations
 export type {
   DeadLetter,
   DeadLetterOptions,
+  QueueSweepOptions,
   WorkQueueChanged,
   WorkQueueDetails,
   WorkQueueInfo,

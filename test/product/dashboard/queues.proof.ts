@@ -87,3 +87,34 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
     await see('No item has used up its attempts');
   }
 });
+
+test.each([
+  { action: 'Remove all', state: 'dead', asked: 'Remove 2 dead letters', done: 'Removed 2 dead letters', left: { dead: 12, waiting: 0 } },
+  { action: 'Retry all', state: 'dead', asked: 'Retry 2 dead letters', done: 'Queued 2 dead letters', left: { dead: 12, waiting: 2 } },
+  { action: 'Purge', state: 'waiting', asked: 'deletes 2 waiting or delayed items', done: 'Deleted 2 items', left: { waiting: 12 } },
+])('$action takes the items that were there at the opening, and gives their number', async ({ action, state, asked, done, left }) => {
+  await using server = await launchServer();
+  await using client = await connect({ endpoints: server.address, log: false });
+  await using browser = await launchBrowser();
+  const mails = await queue<unknown>(client, 'mails');
+  const add = (id: string) => (state === 'dead' ? client.put(`conclave/queue/1/mails/dead/${id}`, '{}') : mails.add(0, { id }));
+  for (const id of ['a', 'b']) await add(id);
+  await using served = await serveDashboard(client);
+  await using tab = await openTab(browser, `${served.link}#/queues?name=mails&state=${state}`);
+  const { page } = tab;
+  const dialog = page.getByRole('dialog');
+
+  await page.getByRole('button', { name: `${action} mails` }).click();
+  for (let at = 0; at < 12; at++) await add(`new-${at}`);
+  await page.locator('.queue-items nav').getByText('14').waitFor();
+  expect(await dialog.textContent()).toContain(asked);
+  await dialog.locator('[type=submit]').click();
+  await page.getByRole('status').getByText(done).waitFor();
+  expect(await mails.counts()).toMatchObject(left);
+  await show(page, 'changes');
+  await page
+    .getByRole('main')
+    .getByText(/^2 (dead letters|items)$/)
+    .waitFor();
+  expect(tab.faults).toEqual([]);
+});

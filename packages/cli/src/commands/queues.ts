@@ -154,9 +154,9 @@ const discard: Command<Letters> = {
   options: { ...idOption, ...reasonOption, ...confirmOptions },
   complete: completeName,
   async run({ name, id: ids }, cli) {
-    const { queue } = await readQueue(name, cli);
+    const { queue, revision } = await readQueue(name, cli);
     if (!(await cli.confirm('Discard?', `This deletes ${lettersOf(queue, ids)} for good.`, { queue, ids }))) return;
-    const changed = await (await cli.operations()).queues.discard(name, { ids, ...cli.change });
+    const changed = await (await cli.operations()).queues.discard(name, { ids, seenAt: revision, ...cli.change });
     assertFound(changed.count, { name, ids });
     cli.show(changed, `Discarded ${count(changed.count, 'dead letter')} of "${name}".`);
   },
@@ -171,10 +171,10 @@ const purge: Command<{ name: string }> = {
   options: { ...reasonOption, ...confirmOptions },
   complete: completeName,
   async run({ name }, cli) {
-    const { queue } = await readQueue(name, cli);
+    const { queue, revision } = await readQueue(name, cli);
     const plan = `This deletes ${queue.waiting} waiting and ${count(queue.delayed, 'delayed item')} of "${name}" for good.`;
     if (!(await cli.confirm('Purge it?', plan, { queue }))) return;
-    const changed = await (await cli.operations()).queues.purge(name, cli.change);
+    const changed = await (await cli.operations()).queues.purge(name, { seenAt: revision, ...cli.change });
     cli.show(changed, `Deleted ${count(changed.count, 'item')} of "${name}".`);
   },
 };

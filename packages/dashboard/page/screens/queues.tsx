@@ -5,7 +5,7 @@ import { Action, Dialog } from '../dialog.tsx';
 import { count, elapsed, number, processName } from '../format.ts';
 import { Author, Badge, Card, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
-import { QueueItems } from '../queue-items.tsx';
+import { type CountedQueue, QueueItems } from '../queue-items.tsx';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 
@@ -80,7 +80,7 @@ function All() {
 /** Shows the items without waiting for the counts, for which the store visits the whole queue. */
 function One({ name }: { name: string }) {
   const answer = useFeed('queue', { name });
-  const queue = answer.value?.queue;
+  const queue = answer.value?.queue && { ...answer.value.queue, seenAt: answer.value.seenAt };
   return (
     <>
       <Heading title={name} path={[['Queues', linkTo('queues')]]} badge={queue && <Trouble queue={queue} />}>
@@ -271,18 +271,19 @@ function Resume({ name, pause }: { name: string; pause: QueuePause }) {
   return <Action label="Resume" about={name} kind="primary" dialog={dialog} />;
 }
 
-function Purge({ queue: { name, waiting, delayed } }: { queue: WorkQueueInfo }) {
+function Purge({ queue: { name, waiting, delayed, seenAt } }: { queue: CountedQueue }) {
   const dialog = () => (
     <Dialog
       title={`Purge ${name}?`}
       verb="Delete the items"
-      done={`${name} was purged.`}
+      done={(changed) => `Deleted ${count(changed.count, 'item')} of ${name}.`}
       isDangerous
       journal="recorded"
-      run={(reason) => call('queues.purge', { name, reason })}
+      run={(reason: string) => call('queues.purge', { name, seenAt, reason })}
     >
       <p>
-        This deletes all waiting and delayed items, now {number(waiting + delayed)}.<Detail>Running items and dead letters stay.</Detail>
+        This deletes {count(waiting + delayed, 'waiting or delayed item')}.
+        <Detail>Running items, dead letters and items that arrive from now on stay.</Detail>
       </p>
       <Notice tone="warning">Their work will never be done. This cannot be undone.</Notice>
     </Dialog>

@@ -5,6 +5,7 @@ import { withCaller } from '@conclave/sdk/internal';
 import { nameOfPart, namePart, type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { describeProcess, processIn, timeIn } from '../../core/identity.ts';
+import { objectIn } from '../../core/journal/edit-summary.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import { authorshipIn } from '../../core/journal/journal.ts';
 import { recordedChange, recordedUndo } from '../../core/journal/recorded-change.ts';
@@ -83,13 +84,22 @@ export const queueChanges: ChangeSource = {
     if (rest === keys.note || rest === keys.paused) return place;
     return stateOf(rest) && { ...place, name: nameOfPart(rest.slice(rest.lastIndexOf('/') + 1)) };
   },
-  summarize({ key }) {
-    const state = stateOf(partsOf(key).rest);
+  summarize({ key, value }) {
+    const { rest } = partsOf(key);
+    if (rest === keys.note) return sweptIn(value);
+    const state = stateOf(rest);
     return state && `was ${nouns[state]}`;
   },
   canUndo: ({ subject, edits }) => edits.every(({ key }) => key === rootOf(subject) + keys.paused),
   undo: (client, undo) => recordedUndo(client, undo, { subject: `the queue "${undo.subject}"` }),
 };
+
+/** Returns the number of items in the note of a change of many, such as `2 dead letters`. */
+function sweptIn(note: string | null): string | undefined {
+  const { action, items }: { action?: unknown; items?: unknown } = objectIn(note) ?? {};
+  if (typeof items !== 'number') return undefined;
+  return `${items} ${action === 'purge' ? 'item' : 'dead letter'}${items === 1 ? '' : 's'}`;
+}
 
 export function scopeOf(name: string): string {
   return `queues/${namePart(name)}`;

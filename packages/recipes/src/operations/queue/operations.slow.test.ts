@@ -52,6 +52,45 @@ describe('the operations on a queue', () => {
     });
   });
 
+  test('a change of all dead letters takes those that were seen, and the journal has their number', async () => {
+    await using it = await start();
+    const { queues, mails, wait } = it;
+    await it.run(async () => {
+      await it.join(() => Promise.reject(new Error('no paper')), { maxAttempts: 1 });
+      for (const id of ['a', 'b', 'again']) await mails.add(0, { id });
+      await wait(5_000);
+      const seenAt = await queues.get('mails');
+      await queues.retryItem('mails', 'again');
+      await mails.add(0, { id: 'new' });
+      await wait(5_000);
+      await expect(queues.discard('mails', { seenAt: 1_000_000 })).rejects.toMatchObject({ code: 'conflict' });
+      expect((await queues.discard('mails', { seenAt })).count).toBe(2);
+      expect(await queues.retry('mails', { seenAt })).toEqual({ revision: '0', count: 0 });
+      expect((await it.items('dead')).map(({ id }) => id)).toEqual(['again', 'new']);
+      expect((await it.ops.changes.list({ kind: 'queue' })).changes[0]?.edits[0]?.summary).toBe('2 dead letters');
+      expect((await queues.retry('mails', { seenAt: await queues.get('mails') })).count).toBe(2);
+    });
+  });
+
+  test.each([
+    { isCompacted: false, left: ['new', 'reused'] },
+    { isCompacted: true, left: ['moved', 'new', 'reused'] },
+  ])('a purge takes the items that were seen, also a moved one unless the history is gone: %o', async ({ isCompacted, left }) => {
+    await using it = await start();
+    const { queues, mails } = it;
+    await it.run(async () => {
+      for (const id of ['a', 'reused']) await mails.add(0, { id });
+      await mails.add(0, { id: 'moved', delayMs: 60_000 });
+      const seenAt = await queues.get('mails');
+      await queues.runItem('mails', 'moved');
+      const { revision } = await queues.removeItem('mails', 'reused');
+      for (const id of ['new', 'reused']) await mails.add(0, { id });
+      if (isCompacted) await it.other.compact(BigInt(revision));
+      expect((await queues.purge('mails', { seenAt })).count).toBe(4 - left.length);
+      expect((await it.items('waiting')).map(({ id }) => id)).toEqual(left);
+    });
+  });
+
   test('no item is claimed after the revision of a pause', async () => {
     await using it = await start();
     await it.run(async () => {

@@ -17,7 +17,7 @@ import {
   type TxnOutcome,
 } from '@conclave/sdk';
 import { withCaller } from '@conclave/sdk/internal';
-import { nameOfPart, toName } from '../../core/arguments.ts';
+import { nameOfPart, type RevisionLike, toName, toRevision } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import { compareAndSwap, warnOfRefusal } from '../../core/journal/compare-and-swap.ts';
 import { authorshipIn, authorshipRules } from '../../core/journal/journal.ts';
@@ -59,6 +59,7 @@ import {
 } from './control.ts';
 import { cut, keyAt, type PageQuery, type QueueItemFilter, type QueueItemPage, readAll, readItemPage, readKeys } from './item-page.ts';
 import { RangeHints, readAhead } from './range-hints.ts';
+import { seenEntries } from './seen-entries.ts';
 
 export interface WorkQueueInfo extends QueueCounts {
   readonly name: string;
@@ -110,7 +111,12 @@ export interface WorkQueueDetails extends Listing {
   readonly deadLetters: readonly DeadLetter[];
 }
 
-export interface DeadLetterOptions extends ChangeOptions {
+export interface QueueSweepOptions extends ChangeOptions {
+  /** Revision of the result of `get` or `watchOne` that you have seen. Only the items that it counted are taken. Default: the present. */
+  readonly seenAt?: RevisionLike | undefined;
+}
+
+export interface DeadLetterOptions extends QueueSweepOptions {
   /** Up to 100 ids. Those that are not dead letters are left out. Default: all dead letters. */
   readonly ids?: readonly string[] | undefined;
 }
@@ -156,7 +162,9 @@ const itemRules: Rules<QueueItemFilter> = {
 const itemsTable = new OperationTable<QueueItemFilter & CallOptions>('queues.items', itemRules);
 const watchItemsTable = new OptionTable<QueueItemFilter>('queues.watchItems', itemRules);
 const resumeTable = new OperationTable<QueueResumeOptions>('queues.resume', { ...authorshipRules, ifRevision: aRevision });
-const deadLetterTable = new OperationTable<DeadLetterOptions>('a change of dead letters', { ...authorshipRules, ids: anything });
+const sweepRules = { ...authorshipRules, seenAt: aRevision };
+const purgeTable = new OperationTable<QueueSweepOptions>('queues.purge', sweepRules);
+const deadLetterTable = new OperationTable<DeadLetterOptions>('a change of dead letters', { ...sweepRules, ids: anything });
 
 /**
  * Work queues of all processes. The server counts the items, so no answer grows with their number.
@@ -352,14 +360,15 @@ export class WorkQueueOperations {
   }
 
   /** Deletes the waiting and delayed items for good. Leaves running items, dead letters, and items that arrive during the call. */
-  async purge(name: string, options: ChangeOptions = {}): Promise<WorkQueueChanged> {
-    return await this.#sweep(name, { action: 'purge', targets: [prefix(keys.waiting)], change: deleting }, changeTable.check(options));
+  async purge(name: string, options: QueueSweepOptions = {}): Promise<WorkQueueChanged> {
+    return await this.#sweep(name, { action: 'purge', targets: [prefix(keys.waiting)], change: deleting }, purgeTable.check(options));
   }
 
   /** Takes several transactions, of which the first is the entry in the journal. After an error, the call can be repeated. */
-  async #sweep(given: string, { action, targets, change }: Sweep, options: ChangeOptions): Promise<WorkQueueChanged> {
+  async #sweep(given: string, { action, targets, change }: Sweep, options: QueueSweepOptions): Promise<WorkQueueChanged> {
     const { client, by } = this.#operator;
     const name = toName(given, 'a queue');
+    const seenAt = options.seenAt === undefined ? undefined : toRevision(options.seenAt, 'seenAt');
     const record = { client, scope: scopeOf(name), action, ...authorshipIn(options, by) };
     const space = client.namespace(rootOf(name));
     const within = { deadlineMs: options.deadlineMs, signal: options.signal };
@@ -371,7 +380,13 @@ export class WorkQueueOperations {
     let count = 0;
     try {
       const counted = await commit(targets.map((target) => list(target, { countOnly: true })));
-      const items = (counted.responses as ListResult[]).reduce((sum, one) => sum + one.count, 0);
+      if (seenAt !== undefined && seenAt > counted.revision) {
+        const message = `the store has not reached revision ${seenAt}, as after a restore, so nothing was changed: list the queue "${name}" again`;
+        throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+      }
+      const reading = { ...within, revision: counted.revision };
+      const seen = seenAt === undefined ? undefined : await seenEntries({ space, targets, seenAt, options: reading });
+      const items = seen?.count ?? (counted.responses as ListResult[]).reduce((sum, one) => sum + one.count, 0);
       if (items === 0) return { revision: '0', count: 0 };
       const note = rootOf(name) + keys.note;
       const plan = () => new Map([[note, JSON.stringify({ action, items, revision: `${counted.revision}` })]]);
@@ -393,8 +408,8 @@ export class WorkQueueOperations {
         count += results.filter(({ succeeded }) => succeeded).length;
       };
       for (const target of targets) {
-        for await (const kv of space.scan(target, { ...within, revision: counted.revision }))
-          if (batch.push(change(kv)) === sweepSize) await flush();
+        for await (const kv of space.scan(target, reading))
+          if (seen?.has(kv) !== false && batch.push(change(kv)) === sweepSize) await flush();
       }
       if (batch.length > 0) await flush();
       return { revision: `${recordedAt ?? changedAt}`, count };
