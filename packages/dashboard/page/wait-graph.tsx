@@ -34,6 +34,7 @@ interface Point {
 }
 
 const waitersMax = 4;
+const readersMax = 8;
 const boxWidth = 168;
 const boxHeight = 42;
 
@@ -41,7 +42,7 @@ const phoneWidth = matchMedia('(width < 760px)');
 const isPhone = new State(phoneWidth.matches);
 phoneWidth.addEventListener('change', ({ matches }) => isPhone.set(matches));
 
-/** Draws an arrow from each waiting process to its lock, and from the lock to its holder. A circle is a possible deadlock. */
+/** Draws an arrow from each waiting process to its lock, and from the lock to its holders. A circle is a possible deadlock. */
 export function WaitGraph({ locks }: { locks: readonly LockRow[] }) {
   return (
     <Scrolling label="Graph of processes and the locks that they wait for">
@@ -108,15 +109,20 @@ function graphOf(locks: readonly LockRow[]): Graph {
         ? { id: `lease ${lease}`, title: 'unknown process', detail: `lease ${lease}` }
         : { id: JSON.stringify(process), title: process.application, detail: `${cut(process.host, 14)} · pid ${process.pid}` },
     );
-  for (const { name, holder, waiters, waiting, blockedBy, isDeadlocked } of locks.toSorted((one, other) =>
+  const waitingParties = new Set(locks.flatMap(({ waiters }) => waiters.map(({ process }) => JSON.stringify(process))));
+  const isWaiting = ({ process }: Contender): number => Number(waitingParties.has(JSON.stringify(process)));
+  for (const { name, holders, holding, waiters, waiting, blockedBy, isDeadlocked } of locks.toSorted((one, other) =>
     one.name < other.name ? -1 : 1,
   )) {
     const lock = add({ id: `lock ${name}`, title: name, href: linkTo('locks', { name }), isDeadlocked });
     const join = (from: string, to: string, label: Arrow['label']) => arrows.set(`${from} ${to}`, { from, to, label, isDeadlocked });
     for (const waiter of waiters.slice(0, waitersMax)) join(processOf(waiter), lock, 'waits for');
     if (waiting > waitersMax) join(add({ id: `more ${name}`, title: `${waiting - waitersMax} more` }), lock, 'waits for');
-    if (holder !== null) join(lock, processOf(holder), 'held by');
-    else join(lock, add({ id: `key ${blockedBy}`, title: `${blockedBy}`, detail: 'key that blocks' }), 'waits for');
+    // A reader that also waits may be part of a deadlock, so it is drawn first.
+    const drawn = holders.rows.toSorted((one, other) => isWaiting(other) - isWaiting(one)).slice(0, readersMax);
+    for (const holder of drawn) join(lock, processOf(holder), 'held by');
+    if (holding > drawn.length) join(lock, add({ id: `readers ${name}`, title: `${holding - drawn.length} more` }), 'held by');
+    if (holding === 0) join(lock, add({ id: `key ${blockedBy}`, title: `${blockedBy}`, detail: 'key that blocks' }), 'waits for');
   }
   return { boxes: [...boxes.values()], arrows: [...arrows.values()] };
 }

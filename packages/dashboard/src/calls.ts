@@ -28,6 +28,7 @@ interface Named {
 
 interface Holder extends Named {
   readonly token: string;
+  readonly preview?: boolean;
 }
 
 /** Revision that the person saw when they began to edit. */
@@ -91,11 +92,11 @@ const lasting = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<A
 
 /** All calls, by the name that a screen passes to `call`. */
 export const calls = {
-  'locks.release': write((ops, { name, token }: Holder, by) => ops.locks.release(name, { token, ...by })),
+  'locks.release': write((ops, { name, token, preview }: Holder, by) => ops.locks.release(name, { token, preview, ...by })),
   'semaphores.setLimit': write((ops, { name, limit }: Named & { limit: number }, by) => ops.semaphores.setLimit(name, limit, by)),
   'semaphores.resetLimit': write((ops, { name }: Named, by) => ops.semaphores.resetLimit(name, by)),
-  'semaphores.release': write((ops, { name, token }: Holder, by) => ops.semaphores.release(name, { token, ...by })),
-  'leaders.depose': write((ops, { name, token }: Holder, by) => ops.leaders.depose(name, { token, ...by })),
+  'semaphores.release': write((ops, { name, token, preview }: Holder, by) => ops.semaphores.release(name, { token, preview, ...by })),
+  'leaders.depose': write((ops, { name, token, preview }: Holder, by) => ops.leaders.depose(name, { token, preview, ...by })),
   'jobs.run': write((ops, { name, dueAt }: Named & { dueAt?: string | undefined }, by) => ops.jobs.run(name, { dueAt, ...by })),
   'jobs.pause': write((ops, { name }: Named, by) => ops.jobs.pause(name, by)),
   'jobs.resume': write(async (ops, { name, pausedAt }: Named & { pausedAt: string | null }, by) => {

@@ -3,6 +3,7 @@ import { type Command, confirmOptions, reasonOption, watchOption } from '../comm
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
 import { absenceText } from '../output/absence.ts';
+import { alsoFreed } from '../output/also-freed.ts';
 import { line, table, type View } from '../output/layout.ts';
 import { brief, moment, processName, type Text, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
@@ -28,13 +29,15 @@ const depose: Command<{ name: string; token?: string }> = {
     if (leader === null) throw new Failure('conflict', `the election "${name}" has no leader: the key "${election.blockedBy}" blocks it`);
     if (token !== undefined && token !== leader.token)
       throw new Failure('conflict', `the leader of "${name}" has the token ${leader.token}, not ${token}, so nothing was changed`);
+    const ops = await cli.operations();
     const plan = [
       line('This ends the term of ', labelOf(leader), ` in "${name}".`),
       candidates[0] ? line('The next leader is ', labelOf(candidates[0]), '.') : 'There is no other candidate.',
+      alsoFreed(await ops.leaders.depose(name, { token: leader.token, preview: true, ...cli.request })),
     ];
     if (!(await cli.confirm('Depose it?', plan, { election }))) return;
-    const changed = await (await cli.operations()).leaders.depose(name, { token: leader.token, ...cli.change });
-    cli.show(changed, line('Deposed ', labelOf(leader), ` in "${name}".`));
+    const changed = await ops.leaders.depose(name, { token: leader.token, ...cli.change });
+    cli.show(changed, [line('Deposed ', labelOf(leader), ` in "${name}".`), alsoFreed(changed)]);
   },
 };
 

@@ -2,6 +2,7 @@ import type { Contender, LockInfo, LockList } from '@conclave/recipes/operations
 import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
+import { alsoFreed } from '../output/also-freed.ts';
 import { line, table, type View } from '../output/layout.ts';
 import { age, count, processName, type Text, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
@@ -33,10 +34,11 @@ const release: Command<{ name: string; token?: string }> = {
         : waiters[0]
           ? line('The next holder is ', processName(waiters[0].process), '.')
           : 'Nobody waits for it.',
+      alsoFreed(await ops.locks.release(name, { token: holder.token, preview: true, ...cli.request })),
     ];
     if (!(await cli.confirm('Release it?', plan, { lock }))) return;
     const changed = await ops.locks.release(name, { token: holder.token, ...cli.change });
-    cli.show(changed, line(`Released "${name}" from `, processName(holder.process), '.'));
+    cli.show(changed, [line(`Released "${name}" from `, processName(holder.process), '.'), alsoFreed(changed)]);
   },
 };
 

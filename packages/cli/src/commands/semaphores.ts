@@ -2,6 +2,7 @@ import type { SemaphoreCaller, SemaphoreInfo, SemaphoreList } from '@conclave/re
 import { type Command, confirmOptions, dryRunOption, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
+import { alsoFreed } from '../output/also-freed.ts';
 import { outcome } from '../output/change.ts';
 import { line, table, type View } from '../output/layout.ts';
 import { age, processName, type Text, tinted } from '../output/text.ts';
@@ -58,10 +59,14 @@ const release: Command<{ name: string; token: string }> = {
   async run({ name, token }, cli) {
     const holder = (await readOne(name, cli)).semaphores[0]?.holders.find((one) => one.token === token);
     if (holder === undefined) throw new Failure('conflict', `no holder of "${name}" has the token ${token}, so nothing was changed`);
-    const plan = line(`This takes a permit of "${name}" from `, processName(holder.process), ', whose work may go on.');
+    const ops = await cli.operations();
+    const plan = [
+      line(`This takes a permit of "${name}" from `, processName(holder.process), ', whose work may go on.'),
+      alsoFreed(await ops.semaphores.release(name, { token, preview: true, ...cli.request })),
+    ];
     if (!(await cli.confirm('Release it?', plan, { holder }))) return;
-    const changed = await (await cli.operations()).semaphores.release(name, { token, ...cli.change });
-    cli.show(changed, line(`Released a permit of "${name}" from `, processName(holder.process), '.'));
+    const changed = await ops.semaphores.release(name, { token, ...cli.change });
+    cli.show(changed, [line(`Released a permit of "${name}" from `, processName(holder.process), '.'), alsoFreed(changed)]);
   },
 };
 

@@ -2,10 +2,11 @@ import type { Contender } from '@conclave/recipes/operations';
 import type { Term } from '../../src/observations.ts';
 import type { ElectionRow } from '../../src/views/waitlists.ts';
 import { AbsenceNotice, Forget } from '../absence.tsx';
-import { call, now, useFeed } from '../connection.ts';
-import { Action, Dialog } from '../dialog.tsx';
+import { now, useFeed } from '../connection.ts';
+import { Action } from '../dialog.tsx';
 import { FindingsAbout } from '../findings.tsx';
 import { clockTime, count, cut, duration, processName } from '../format.ts';
+import { HolderDialog } from '../holder-dialog.tsx';
 import { Badge, Card, Empty, Heading, Loaded, Muted, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
@@ -187,20 +188,20 @@ function Actions({ election: { name, leader, candidates, absence } }: { election
   if (absence) return <Forget kind="election" absence={absence} />;
   if (leader === null) return null;
   const dialog = () => (
-    <Dialog
+    <HolderDialog
+      action="leaders.depose"
+      name={name}
+      token={leader.token}
       title={`Depose the leader of ${name}?`}
       verb="Depose the leader"
       done={`${nameOf(leader)} was deposed.`}
-      isDangerous
-      journal="recorded"
-      run={(reason) => call('leaders.depose', { name, token: leader.token, reason })}
     >
       <p>
         This ends the leadership of {fullNameOf(leader)}.{' '}
         {candidates[0] ? `${fullNameOf(candidates[0])} leads next.` : 'There is no other candidate.'} The work of the old leader may go on
         for a moment. This cannot be undone.
       </p>
-    </Dialog>
+    </HolderDialog>
   );
   return <Action label="Depose" about={`the leader of ${name}`} kind="danger" dialog={dialog} />;
 }

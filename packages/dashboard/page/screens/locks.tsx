@@ -1,10 +1,11 @@
 import type { Contender } from '@conclave/recipes/operations';
 import type { LockRow } from '../../src/views/waitlists.ts';
 import { Charts } from '../charts.tsx';
-import { call, useFeed, type View } from '../connection.ts';
-import { Action, Dialog } from '../dialog.tsx';
+import { useFeed, type View } from '../connection.ts';
+import { Action } from '../dialog.tsx';
 import { FindingsAbout } from '../findings.tsx';
 import { count, processName } from '../format.ts';
+import { HolderDialog } from '../holder-dialog.tsx';
 import { Badge, Card, Detail, Empty, Heading, Loaded, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
@@ -67,7 +68,12 @@ function All() {
                     },
                     {
                       title: 'Holder',
-                      cell: ({ holder, holding }) =>
+                      cell: ({
+                        holders: {
+                          rows: [holder],
+                        },
+                        holding,
+                      }) =>
                         holder ? (
                           <>
                             <Process process={holder.process} /> {holder.isReader && <Badge>{count(holding, 'reader')}</Badge>}
@@ -95,7 +101,16 @@ function All() {
                           </>
                         ),
                     },
-                    { title: 'Actions', kind: 'actions', cell: (lock) => <Release lock={lock} /> },
+                    {
+                      title: 'Actions',
+                      kind: 'actions',
+                      cell: (lock) =>
+                        lock.holding > 1 ? (
+                          <a href={linkTo('locks', { name: lock.name })}>Choose a reader</a>
+                        ) : (
+                          <Release lock={lock} holder={lock.holder} />
+                        ),
+                    },
                   ]}
                 />
                 <Pager list={list} />
@@ -111,13 +126,13 @@ function All() {
 }
 
 function One({ name }: { name: string }) {
-  const answer = useFeed('locks', {}, { name });
+  const answer = useFeed('locks', {}, { ...useWindow(), name });
   const lock = answer.value?.rows[0];
-  const holders = lock?.holder ? [lock.holder, ...(lock.coReaders ?? [])] : [];
+  const holders = lock?.holders.rows ?? [];
   return (
     <>
       <Heading title={name} path={[['Locks', linkTo('locks')]]} badge={lock && <Trouble lock={lock} />}>
-        {lock && <Release lock={lock} />}
+        {lock?.holding === 1 && <Release lock={lock} holder={lock.holder} />}
       </Heading>
       <Loaded answer={answer}>
         {(list) => (
@@ -125,12 +140,12 @@ function One({ name }: { name: string }) {
             <Deadlocks deadlocks={list.deadlocks} />
             {lock?.blockedBy && <Blocked by={lock.blockedBy} />}
             {list.deadlocks.length === 0 && !lock?.blockedBy && <FindingsAbout area="locks" name={name} />}
-            <Card title="Holder and queue">
+            <Card title="Holder and queue" tools={lock && lock.holding > 1 && <Search label="Filter readers by process" />}>
               <Table<Contender>
                 label="Holder and queue"
                 rows={[...holders, ...(lock?.waiters ?? [])]}
                 idOf={({ token }) => token}
-                empty="Nobody holds this lock or waits for it now."
+                empty={lock ? 'No reader matches the filter.' : 'Nobody holds this lock or waits for it now.'}
                 columns={[
                   {
                     title: 'State',
@@ -148,8 +163,15 @@ function One({ name }: { name: string }) {
                   { title: 'Requested', cell: ({ askedAt }) => <Time at={askedAt} /> },
                   { title: 'Fencing token', kind: 'number', cell: ({ token }) => token },
                   { title: 'Lease', cell: ({ lease }) => <code>{lease}</code> },
+                  lock !== undefined &&
+                    lock.holding > 1 && {
+                      title: 'Actions',
+                      kind: 'actions',
+                      cell: (one, at) => at < holders.length && <Release lock={lock} holder={one} />,
+                    },
                 ]}
               />
+              {lock && lock.holders.matching > lock.holders.size && <Pager list={lock.holders} />}
               {lock && lock.waiting > lock.waiters.length && (
                 <footer class="muted">and {count(lock.waiting - lock.waiters.length, 'more waiter')}</footer>
               )}
@@ -220,16 +242,16 @@ function Graph({ list: { contended, contendedCount } }: { list: View<'locks'> })
   );
 }
 
-function Release({ lock: { name, holder, holding, waiters } }: { lock: LockRow }) {
+function Release({ lock: { name, holding, waiters }, holder }: { lock: LockRow; holder: Contender | null }) {
   if (holder === null) return null;
   const dialog = () => (
-    <Dialog
+    <HolderDialog
+      action="locks.release"
+      name={name}
+      token={holder.token}
       title={`Release ${name}?`}
       verb="Release the lock"
-      done={`${name} was released.`}
-      isDangerous
-      journal="recorded"
-      run={(reason) => call('locks.release', { name, token: holder.token, reason })}
+      done={holding > 1 ? `${name} was taken from ${processName(holder.process)}.` : `${name} was released.`}
     >
       <p>
         This takes the lock from {processName(holder.process)}
@@ -241,7 +263,8 @@ function Release({ lock: { name, holder, holding, waiters } }: { lock: LockRow }
         <Detail>If the holder has changed in the meantime, nothing happens.</Detail>
       </p>
       <Notice tone="warning">The holder may keep working, so two processes could work at once. This cannot be undone.</Notice>
-    </Dialog>
+    </HolderDialog>
   );
-  return <Action label="Release" about={name} kind="danger" dialog={dialog} />;
+  const about = holding > 1 ? `${name} from ${processName(holder.process)}, token ${holder.token}` : name;
+  return <Action label="Release" about={about} kind="danger" dialog={dialog} />;
 }

@@ -5,6 +5,7 @@ import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field } from '../dialog.tsx';
 import { FindingsAbout } from '../findings.tsx';
 import { count, processName } from '../format.ts';
+import { HolderDialog } from '../holder-dialog.tsx';
 import { Badge, Card, Empty, Facts, Heading, Loaded, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
@@ -161,17 +162,17 @@ function SetLimit({ name, limit }: Pick<SemaphoreRow, 'name' | 'limit'>) {
 
 function Release({ name, holder: { token, process } }: { name: string; holder: SemaphoreCaller }) {
   const dialog = () => (
-    <Dialog
+    <HolderDialog
+      action="semaphores.release"
+      name={name}
+      token={token}
       title={`Release a permit of ${name}?`}
       verb="Release the permit"
       done={`A permit of ${name} was released.`}
-      isDangerous
-      journal="recorded"
-      run={(reason) => call('semaphores.release', { name, token, reason })}
     >
       <p>This takes the permit from {processName(process)}.</p>
       <Notice tone="warning">The holder may keep working, so the limit could be exceeded. This cannot be undone.</Notice>
-    </Dialog>
+    </HolderDialog>
   );
   return <Action label="Release" about={`the permit of ${processName(process)}`} kind="danger" dialog={dialog} />;
 }

@@ -2,6 +2,7 @@
 
 import type {
   Absence,
+  Contender,
   DeadlockStep,
   ElectionInfo,
   ElectionList,
@@ -14,7 +15,13 @@ import type { Term } from '../observations.ts';
 import { type Items, mapRows, processText, type Rows, rowsOf, selected, type Window } from '../window.ts';
 
 /** Lock with the beginning of its queue. */
-export type LockRow = LockInfo & { readonly holding: number; readonly waiting: number; readonly isDeadlocked: boolean };
+export type LockRow = Omit<LockInfo, 'coReaders'> & {
+  /** Holder, or the readers that the window selects. */
+  readonly holders: Rows<Contender>;
+  readonly holding: number;
+  readonly waiting: number;
+  readonly isDeadlocked: boolean;
+};
 
 /** Semaphore with its first holders and waiters. */
 export type SemaphoreRow = SemaphoreInfo & { readonly held: number; readonly waiting: number };
@@ -38,14 +45,25 @@ const contendedMax = 12;
 export function lockView({ locks, deadlocks }: LockList, window: Window): LockView {
   const deadlocked = new Set(deadlocks.flat().map(({ lock }) => lock));
   const kind: Items<LockInfo> = {
-    wordsOf: ({ name, holder, waiters }) => [name, ...[holder, ...waiters].map((one) => processText(one?.process))],
+    wordsOf: (lock) => [lock.name, ...[...holdersOf(lock), ...lock.waiters].map(({ process }) => processText(process))],
     hasTrouble: ({ waiters }) => waiters.length > 0,
   };
+  const holdersIn = (lock: LockInfo): Rows<Contender> => {
+    const all = holdersOf(lock);
+    const words: Items<Contender> = { wordsOf: ({ process }) => [lock.name, processText(process)] };
+    const isOwnPage = window.name !== undefined;
+    const found = rowsOf(all, { search: all.length > 1 ? window.search : undefined, offset: isOwnPage ? window.offset : 0 }, words);
+    // The list may have found the lock by a waiter.
+    return isOwnPage || found.matching > 0 ? found : rowsOf(all, {}, words);
+  };
   const rowOf = (lock: LockInfo): LockRow => ({
-    ...lock,
+    name: lock.name,
+    kind: lock.kind,
+    holder: lock.holder,
+    blockedBy: lock.blockedBy,
     waiters: lock.waiters.slice(0, contendersMax),
-    coReaders: lock.coReaders?.slice(0, contendersMax) ?? [],
-    holding: lock.holder === null ? 0 : 1 + (lock.coReaders?.length ?? 0),
+    holders: holdersIn(lock),
+    holding: holdersOf(lock).length,
     waiting: lock.waiters.length,
     isDeadlocked: deadlocked.has(lock.name),
   });
@@ -60,6 +78,10 @@ export function lockView({ locks, deadlocks }: LockList, window: Window): LockVi
     contendedCount: contended.length,
     deadlocks: deadlocks.filter((steps) => steps.some(({ lock }) => (window.name ?? lock) === lock)).slice(0, 5),
   };
+}
+
+function holdersOf({ holder, coReaders = [] }: LockInfo): readonly Contender[] {
+  return holder === null ? [] : [holder, ...coReaders];
 }
 
 export function semaphoreView({ semaphores }: SemaphoreList, window: Window): Rows<SemaphoreRow> {

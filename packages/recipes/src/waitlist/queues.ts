@@ -23,7 +23,7 @@ import type { Snapshot, Writes } from '../core/key-store.ts';
 import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/listings/listing.ts';
 import { filterRules, type NameFilter, prefixRule, Selection } from '../core/listings/name-filter.ts';
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
-import { anything, type CallOptions, type Rules } from '../core/options.ts';
+import { aBoolean, anything, type CallOptions, type Rules } from '../core/options.ts';
 import { presenceRootOf } from '../core/presence/presence.ts';
 import { askerIn, isReader } from './holder.ts';
 import { readerPart } from './kind.ts';
@@ -64,6 +64,17 @@ export interface QueueFilter {
 export interface RemoveOptions extends ChangeOptions {
   /** Token of the holder that you have seen. If there is another one by now, nothing is changed. */
   readonly token: RevisionLike;
+  /** Changes nothing, and only returns what else would be freed. Default: false. */
+  readonly preview?: boolean | undefined;
+}
+
+/** Result of removing a holder, with all else that the holder frees once it has noticed, as far as the user may read it. */
+export interface HolderRemoved extends Changed {
+  /** Other names of a lock on several. With a body, they stay taken until that has ended. */
+  readonly otherLocks: readonly string[];
+  /** First 10 other keys on the holder's lease. They are deleted with it, unless the application has supplied that lease. */
+  readonly attachedKeys: readonly string[];
+  readonly attachedKeyCount: number;
 }
 
 type Filter = NameFilter & QueueFilter;
@@ -80,9 +91,10 @@ const recordsRoot = presenceRootOf('election');
 
 export const waitlistFilterRules: Rules<Filter> = { ...filterRules, prefixes: prefixRule };
 /** Rules for removing a holder. A missing token gets an error message of its own. */
-export const removeRules: Rules<Omit<RemoveOptions, keyof CallOptions>> = { ...authorshipRules, token: anything };
+export const removeRules: Rules<Omit<RemoveOptions, keyof CallOptions>> = { ...authorshipRules, token: anything, preview: aBoolean };
 
 const valueCharactersMax = 4_096;
+const attachedKeysMax = 10;
 /** Number of reads in one transaction. Servers allow 128 by default. */
 const batchSize = 100;
 const callsMax = 64;
@@ -139,7 +151,7 @@ export async function removeHolder(
   given: string,
   action: 'release' | 'depose',
   options: RemoveOptions,
-): Promise<Changed> {
+): Promise<HolderRemoved> {
   const name = toName(given, 'a lock or an election');
   if (options?.token === undefined) throw invalidArgument(`${action} needs the option token: pass that of the holder in the list`);
   const token = toRevision(options.token, 'token');
@@ -163,7 +175,55 @@ export async function removeHolder(
       throw changed(`no longer has the holder with the token ${token}`);
     return new Map([[oldest.key, undefined]]);
   };
-  return await recordedChange(operator, { subject: name, targets: [oldest.key], plan, scope: 'locks', action }, options);
+  const { places, ...others } = await freedWith(client, oldest, { deadlineMs, signal });
+  if (options.preview === true) return { revision: '0', ...others };
+  // The other places are recorded as unchanged. Deleting them would admit their waiters while the holder's body still runs.
+  const attempted = [
+    { key: oldest.key, old: oldest.value, value: null, hidden: null },
+    ...places.map((key) => ({ key, old: '', value: '', hidden: null })),
+  ];
+  const change = { subject: name, targets: [oldest.key], plan, scope: 'locks', action, ...(places.length > 0 && { attempted }) };
+  return { ...(await recordedChange(operator, change, options)), ...others };
+}
+
+/** Finds what a holder frees when it loses a key. `places` has the keys of `otherLocks`. */
+export async function freedWith(
+  client: Namespace,
+  holder: KeyValue,
+  options: RequestOptions,
+): Promise<Omit<HolderRemoved, 'revision'> & { readonly places: readonly string[] }> {
+  const { lease, createRevision: token } = holder;
+  const suffix = `/${lease.toString(16)}`;
+  const keys = lease === 0n ? [] : await keysOfLease(client, lease, options);
+  const others = keys.filter((key) => key !== holder.key).sort();
+  const contenders: KeyValue[] = [];
+  for (const key of others.filter((one) => one.endsWith(suffix))) {
+    const kv = await unlessDenied(client.get(key, options));
+    if (kv !== undefined && nameOf(kv) !== undefined) contenders.push(kv);
+  }
+  // A lock writes the keys of all its names in one transaction.
+  const places = contenders.filter(({ createRevision }) => createRevision === token);
+  // A holder does not revoke a lease that it shares with a session or with other calls.
+  const isShared = places.length < contenders.length || others.some((key) => key.endsWith(`conclave/session${suffix}`));
+  const isRecord = (key: string): boolean => key.startsWith('conclave/') || places.some((place) => place.key === key);
+  const attached = isShared ? [] : others.filter((key) => !isRecord(key));
+  // etcd 3.4.23 tells any user the keys of all leases.
+  const read = (key: string) => unlessDenied(client.list(key, { ...options, keysOnly: true }));
+  const readable = await Promise.all(attached.slice(0, attachedKeysMax).map(read));
+  return {
+    places: places.map(({ key }) => key),
+    otherLocks: places.map((kv) => nameOf(kv) as string),
+    attachedKeys: readable.flatMap((found) => found?.kvs[0]?.key ?? []),
+    attachedKeyCount: attached.length,
+  };
+}
+
+/** Returns only the readable keys of contenders if the user may not read all keys of the lease. */
+async function keysOfLease(client: Namespace, lease: bigint, options: RequestOptions): Promise<readonly string[]> {
+  const keys = await unlessDenied(client.lease.timeToLive(lease, { ...options, keys: true }).then((info) => info?.keys ?? []));
+  if (keys !== undefined) return keys;
+  const { all } = await readQueues(client, options, (queues) => ({ all: queues.flatMap(({ contenders }) => contenders) }));
+  return all.filter((one) => one.lease === lease.toString(16)).map(({ key }) => key);
 }
 
 function selectionOf({ name, prefix, prefixes }: Filter): Selection {

@@ -419,7 +419,7 @@ function toChange(
   const edits = stored.flatMap((edit) => {
     const place = source?.locate(edit.key);
     if (place?.scope !== scope) return [];
-    subject = place.subject;
+    subject ??= place.subject;
     return [{ name: place.name, ...edit }];
   });
   if (source === undefined || subject === undefined) return undefined;

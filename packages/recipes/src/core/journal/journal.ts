@@ -28,7 +28,7 @@ export interface Recording extends Authorship {
   readonly rewritten?: ReadonlySet<string> | undefined;
   /** Returns whether a value must stay out of the journal. */
   isSecret?(key: string, value: string): boolean;
-  /** Edits to record in place of the writes, for a change that was tried and not made. */
+  /** Edits to record in place of the writes, for a change that was tried and not made, or that affects further keys. */
   readonly attempted?: readonly Partial<Edit>[];
   /** Key of the entry. Default: a new one. */
   readonly entryKey?: string | undefined;

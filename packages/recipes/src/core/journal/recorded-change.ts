@@ -6,12 +6,21 @@ import { type Undo, undoWrites } from './history.ts';
 import { authorshipIn, type Recording } from './journal.ts';
 
 /** Keys that a change writes, and how the journal records them. */
-export type RecordedSwap = Omit<Swap, 'record'> & Pick<Recording, 'scope' | 'action' | 'undoes' | 'isEdit' | 'isSecret'>;
+export type RecordedSwap = Omit<Swap, 'record'> & Pick<Recording, 'scope' | 'action' | 'undoes' | 'isEdit' | 'isSecret' | 'attempted'>;
 
 /** Makes an operator's change together with its entry in the journal. @param options - already checked by their table */
 export async function recordedChange({ client, by }: Operator, change: RecordedSwap, options: ChangeOptions): Promise<Changed> {
-  const { scope, action, undoes, isEdit, isSecret, ...swap } = change;
-  const record = { client, scope, action, undoes, ...authorshipIn(options, by), ...(isEdit && { isEdit }), ...(isSecret && { isSecret }) };
+  const { scope, action, undoes, isEdit, isSecret, attempted, ...swap } = change;
+  const record = {
+    client,
+    scope,
+    action,
+    undoes,
+    ...(attempted && { attempted }),
+    ...authorshipIn(options, by),
+    ...(isEdit && { isEdit }),
+    ...(isSecret && { isSecret }),
+  };
   const revision = await compareAndSwap(etcdStore(client), { ...swap, record }, options);
   return { revision: `${revision}` };
 }

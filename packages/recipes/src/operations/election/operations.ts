@@ -9,6 +9,7 @@ import {
   type Contender,
   type ElectionRecords,
   followQueues,
+  type HolderRemoved,
   type Queue,
   type QueueFilter,
   type RemoveOptions,
@@ -83,7 +84,7 @@ export class LeaderOperations {
    *
    * @throws ConclaveError `conflict` if the leader no longer has the token, `permission-denied`, …
    */
-  async depose(name: string, options: RemoveOptions): Promise<Changed> {
+  async depose(name: string, options: RemoveOptions): Promise<HolderRemoved> {
     return await removeHolder(this.#operator, name, 'depose', deposeTable.check(options));
   }
 

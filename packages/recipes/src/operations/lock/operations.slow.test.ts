@@ -20,6 +20,31 @@ onEveryTarget('operations on locks and elections', (target) => {
   const likeGo = async (name: string, lease: { id: bigint }): Promise<void> =>
     void (await target.namespace.put(`${name}/${lease.id.toString(16)}`, '', { lease: lease.id }));
 
+  it('names the other names of a lock and the keys on its lease, and leaves those names to a running body', async () => {
+    const cart = await join('cart');
+    const ops = operations(target.namespace);
+    const locking = lock(cart, ['a', 'b'], async ({ token, key }) => {
+      await cart.put('progress', '', { lease: BigInt(`0x${key.split('/').at(-1)}`) });
+      const others = { otherLocks: ['a'], attachedKeys: ['progress'], attachedKeyCount: 1 };
+      expect(await ops.locks.release('b', { token, preview: true })).toEqual({ revision: '0', ...others });
+      expect((await ops.locks.list()).locks).toHaveLength(2);
+      expect(await ops.locks.release('b', { token })).toMatchObject(others);
+      expect((await ops.locks.list()).locks).toMatchObject([{ name: 'a' }]);
+    });
+    await expect(locking).rejects.toMatchObject({ code: 'lock-lost' });
+    expect((await ops.changes.list({ kind: 'lock' })).changes).toMatchObject([{ subject: 'b', edits: [{ name: 'b' }, { name: 'a' }] }]);
+  });
+
+  it('names nothing else for a lock on the lease of a session', async () => {
+    const cart = await join('cart');
+    await using session = await cart.session();
+    await cart.put('address', '', { lease: session.lease });
+    const { token } = await lock(cart, 'a', { session });
+    await using other = await lock(cart, 'b', { session });
+    expect(await operations(cart).locks.release('a', { token })).toMatchObject({ otherLocks: [], attachedKeys: [], attachedKeyCount: 0 });
+    expect(other.isHeld).toBe(true);
+  });
+
   it('lists holders and queues with their processes, as plain data, and leaves out sessions and data', async () => {
     const cart = await join('cart');
     const billing = await join('billing');

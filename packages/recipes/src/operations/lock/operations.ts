@@ -2,12 +2,13 @@ import type { Feed } from '@conclave/sdk';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import type { Listing } from '../../core/listings/listing.ts';
 import type { NameFilter } from '../../core/listings/name-filter.ts';
-import { type Changed, OperationTable, type Operator } from '../../core/operator.ts';
+import { OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { readerPart } from '../../waitlist/kind.ts';
 import {
   type Contender,
   followQueues,
+  type HolderRemoved,
   holdersIn,
   type Queue,
   type QueueFilter,
@@ -53,6 +54,7 @@ export const lockChanges: ChangeSource = {
     const name = queue.slice(0, queue.endsWith(`/${readerPart}`) ? -readerPart.length - 1 : -1);
     return { scope: 'locks', subject: name, name };
   },
+  summarize: ({ value }) => (value === null ? undefined : 'lost with it'),
 };
 
 const listTable = new OperationTable<NameFilter & QueueFilter & CallOptions>('locks.list', waitlistFilterRules);
@@ -103,11 +105,11 @@ export class LockOperations {
 
   /**
    * Takes a lock from its holder, so that the next waiter gets it. The signal of the holder aborts with `lock-lost`, but its work
-   * may go on: a holder in Go is not told at all.
+   * may go on: a holder in Go is not told at all. The holder of a lock on several names loses all of them.
    *
    * @throws ConclaveError `conflict` if the holder no longer has the token, `permission-denied`, …
    */
-  async release(name: string, options: RemoveOptions): Promise<Changed> {
+  async release(name: string, options: RemoveOptions): Promise<HolderRemoved> {
     return await removeHolder(this.#operator, name, 'release', releaseTable.check(options));
   }
 }

@@ -12,7 +12,7 @@ import { type Changed, type ChangeOptions, changeTable, OperationTable, type Ope
 import { assertValue, type CallOptions, wholeNumber } from '../../core/options.ts';
 import { keysOf, limitIn, limitMax, limitsRoot, nameIn, placesRoot, waiterIn } from '../../semaphore/layout.ts';
 import { askerIn } from '../../waitlist/holder.ts';
-import { type RemoveOptions, removeRules } from '../../waitlist/queues.ts';
+import { freedWith, type HolderRemoved, type RemoveOptions, removeRules } from '../../waitlist/queues.ts';
 
 /** Holder or waiter of a semaphore. */
 export interface SemaphoreCaller {
@@ -131,7 +131,7 @@ export class SemaphoreOperations {
    *
    * @throws ConclaveError `conflict` if no holder has the token, `permission-denied`, …
    */
-  async release(name: string, options: RemoveOptions): Promise<Changed> {
+  async release(name: string, options: RemoveOptions): Promise<HolderRemoved> {
     const checked = releaseTable.check(options);
     const validName = toName(name, 'a semaphore');
     if (checked.token === undefined) throw invalidArgument('release needs the option token: pass that of the holder in the list');
@@ -147,7 +147,9 @@ export class SemaphoreOperations {
       if ((keys.get(holder.key) as KeyValue | undefined)?.createRevision !== token) throw conflict;
       return new Map([[holder.key, undefined]]);
     };
-    return await this.#change(validName, { action: 'release', targets: [holder.key], plan }, checked);
+    const { places: _, ...others } = await freedWith(this.#operator.client, holder, { deadlineMs, signal });
+    if (checked.preview === true) return { revision: '0', ...others };
+    return { ...(await this.#change(validName, { action: 'release', targets: [holder.key], plan }, checked)), ...others };
   }
 
   #writeLimit(given: string, value: string | undefined, options: ChangeOptions): Promise<Changed> {

@@ -1,0 +1,81 @@
+// Releases locks and permits, and deposes leaders, in the browser.
+import { campaign, lock } from '@conclave/recipes';
+import { readLock, semaphore } from '@conclave/recipes/kit';
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { launchServer } from '@conclave/testkit';
+import { expect, onTestFinished, test } from 'vitest';
+import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
+
+async function start() {
+  const use = <T extends AsyncDisposable>(resource: T): T => {
+    onTestFinished(async () => await resource[Symbol.asyncDispose]());
+    return resource;
+  };
+  const server = use(await launchServer());
+  const join = async (application: string) => use(await connect({ endpoints: server.address, log: false, identity: { application } }));
+  const client = await join('shop');
+  const browser = use(await launchBrowser());
+  const served = use(await serveDashboard(client));
+  const { page } = use(await openTab(browser, served.link));
+  const dialog = page.getByRole('dialog');
+  const open = (name: string | RegExp) => page.getByRole('button', { name }).click();
+  const submit = () => dialog.locator('[type=submit]').click();
+  const confirm = () => submit().then(() => dialog.waitFor({ state: 'detached' }));
+  return { client, ops: operations(client), join, page, dialog, open, submit, confirm };
+}
+
+test('finds, draws and releases each reader of a lock', async () => {
+  const it = await start();
+  const { page } = it;
+  for (const application of ['first', 'second', 'third']) await readLock(await it.join(application), 'catalog');
+  lock(it.client, 'catalog').catch(() => undefined);
+
+  await show(page, 'locks');
+  for (const application of ['first', 'second', 'third']) await page.locator('.graph text').getByText(application).waitFor();
+  await show(page, 'locks?q=third');
+  await page.getByRole('table', { name: 'Locks' }).getByText('third').waitFor();
+  await page.getByRole('link', { name: 'Choose a reader' }).click();
+  await it.open(/^Release catalog from second/);
+  expect(await it.dialog.textContent()).toMatch(/from second.*It stays with 2 other readers/);
+  await it.confirm();
+  const [left] = (await it.ops.locks.list()).locks;
+  expect([left?.holder, ...(left?.coReaders ?? [])].map((one) => one?.process?.application)).toEqual(['first', 'third']);
+  await page.setViewportSize({ width: 400, height: 800 });
+  expect(await violationsOf(page)).toEqual([]);
+});
+
+test('names the other name of a lock in the dialog and in the journal', async () => {
+  const it = await start();
+  await lock(it.client, ['accounts/1', 'accounts/2']);
+  await show(it.page, 'locks');
+  await it.open('Release accounts/2');
+  await it.dialog.getByText('also loses accounts/1').waitFor();
+  await it.confirm();
+  await show(it.page, 'changes');
+  await it.page.getByRole('link', { name: 'accounts/2, accounts/1' }).waitFor();
+});
+
+test('names the keys on the lease of a permit or a leader, and asks again if there are new ones', async () => {
+  const it = await start();
+  const attach = (key: string, held: { key: string }) => it.client.put(key, '', { lease: BigInt(`0x${held.key.split('/').at(-1)}`) });
+  const permit = await semaphore(it.client, 'exports', { limit: 1 });
+  await attach('exports-progress', permit);
+  await show(it.page, 'semaphores?name=exports');
+  await it.open(/^Release the permit/);
+  await it.dialog.getByText('That deletes exports-progress.').waitFor();
+  await it.confirm();
+
+  const leader = await campaign(it.client, 'mailer', { value: 'web-1' });
+  await attach('address', leader);
+  await show(it.page, 'leaders');
+  await it.open('Depose the leader of mailer');
+  await it.dialog.getByText('That deletes address.').waitFor();
+  await attach('port', leader);
+  await it.submit();
+  await it.dialog.getByText('That deletes address, port.').waitFor();
+  await it.dialog.getByText('confirm again').waitFor();
+  expect(leader.isHeld).toBe(true);
+  await it.confirm();
+  await expect.poll(() => it.client.get('port'), { timeout: 60_000 }).toBeUndefined();
+});
