@@ -1,7 +1,7 @@
 import { queue } from '@conclave/recipes/kit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
-import { inProcess } from './conclave.ts';
+import { hasTerminal, inProcess, inTerminal } from './conclave.ts';
 import { processOn, storeOf } from './small-shop.ts';
 
 onEveryTarget('conclave queues', (target) => {
@@ -29,6 +29,18 @@ onEveryTarget('conclave queues', (target) => {
     expect((await run('queues purge mails --yes --reason mistake')).stdout).toContain('Deleted 2 items');
     expect(JSON.parse((await run('queues --json')).stdout).queues).toMatchObject([{ name: 'mails', waiting: 0, delayed: 0, dead: 0 }]);
     expect((await run('changes --kind queue')).stdout).toMatch(/purge.*mistake/);
+  });
+
+  test.runIf(hasTerminal)('purges only the items that its question has counted', async () => {
+    const mails = await queue<string>(await processOn(target), 'mails');
+    await mails.add('seen');
+    const purge = inTerminal(['queues', 'purge', 'mails'], storeOf(target));
+    await purge.until('[y/N]');
+    await mails.add('new');
+    purge.type('y\r');
+    expect((await purge.ended).stdout).toContain('Deleted 1 item');
+    expect((await mails.counts()).waiting).toBe(1);
+    expect((await run('changes --kind queue')).stdout).toMatch(/purge.*1 item/);
   });
 
   test('still shows a queue that has the name of a newer command', async () => {
