@@ -44,7 +44,7 @@ export function AbsenceNotice({ kind, absence: { state, process, at, isUncertain
   );
 }
 
-export function Forget({ kind, absence: { name } }: Absent) {
+export function Forget({ kind, absence: { name, revision } }: Absent) {
   const { action, loss } = kinds[kind];
   const dialog = () => (
     <Dialog
@@ -53,7 +53,7 @@ export function Forget({ kind, absence: { name } }: Absent) {
       done={`${name} was forgotten.`}
       journal="recorded"
       isDangerous
-      run={(reason) => call(action, { name, reason })}
+      run={(reason) => call(action, { name, ifRevision: revision, reason })}
     >
       <p>Do this if it is gone for good. It is no longer listed or reported, until a process starts it again.</p>
       <p>{loss}This cannot be undone.</p>

@@ -41,13 +41,13 @@ interface Instance extends Seen {
   readonly id: string;
 }
 
-/** Queue at the revision at which the person saw its counts. */
-interface SeenQueue extends Named {
+/** Queue, barrier or latch, with the revision at which the person saw it. */
+interface SeenEntry extends Named {
   readonly seenAt: string;
 }
 
 /** Dead letters of a queue. Without ids, all that the person saw. */
-interface Letters extends SeenQueue {
+interface Letters extends SeenEntry {
   readonly ids?: readonly string[] | undefined;
 }
 
@@ -93,8 +93,10 @@ const lasting = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<A
 /** All calls, by the name that a screen passes to `call`. */
 export const calls = {
   'locks.release': write((ops, { name, token, preview }: Holder, by) => ops.locks.release(name, { token, preview, ...by })),
-  'semaphores.setLimit': write((ops, { name, limit }: Named & { limit: number }, by) => ops.semaphores.setLimit(name, limit, by)),
-  'semaphores.resetLimit': write((ops, { name }: Named, by) => ops.semaphores.resetLimit(name, by)),
+  'semaphores.setLimit': write((ops, { name, limit, ifRevision }: Named & Seen & { limit: number }, by) =>
+    ops.semaphores.setLimit(name, limit, { ifRevision, ...by }),
+  ),
+  'semaphores.resetLimit': write((ops, { name, ifRevision }: Named & Seen, by) => ops.semaphores.resetLimit(name, { ifRevision, ...by })),
   'semaphores.release': write((ops, { name, token, preview }: Holder, by) => ops.semaphores.release(name, { token, preview, ...by })),
   'leaders.depose': write((ops, { name, token, preview }: Holder, by) => ops.leaders.depose(name, { token, preview, ...by })),
   'jobs.run': write((ops, { name, dueAt }: Named & { dueAt?: string | undefined }, by) => ops.jobs.run(name, { dueAt, ...by })),
@@ -109,13 +111,17 @@ export const calls = {
     return await ops.jobs.remove(name, by);
   }),
   'services.forget': write((ops, { name }: Named, by) => ops.services.forget(name, by)),
-  'leaders.forget': write((ops, { name }: Named, by) => ops.leaders.forget(name, by)),
-  'shards.forget': write((ops, { name }: Named, by) => ops.shards.forget(name, by)),
-  'barriers.countDown': write((ops, { name, participant }: Named & { participant: string }, by) =>
-    ops.barriers.countDown(name, participant, by),
+  'leaders.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.leaders.forget(name, { ifRevision, ...by })),
+  'shards.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.shards.forget(name, { ifRevision, ...by })),
+  'barriers.countDown': write((ops, { name, participant, seenAt }: SeenEntry & { participant: string }, by) =>
+    ops.barriers.countDown(name, participant, { seenAt, ...by }),
   ),
-  'barriers.remove': write((ops, { name, kind }: Named & { kind: 'barrier' | 'latch' }, by) => ops.barriers.remove(name, { kind, ...by })),
-  'counters.set': write((ops, { name, value }: Named & { value: number }, by) => ops.counters.set(name, value, by)),
+  'barriers.remove': write((ops, { name, kind, seenAt }: SeenEntry & { kind: 'barrier' | 'latch' }, by) =>
+    ops.barriers.remove(name, { kind, seenAt, ...by }),
+  ),
+  'counters.set': write((ops, { name, value, ifValue }: Named & { value: number; ifValue: number }, by) =>
+    ops.counters.set(name, value, { ifValue, ...by }),
+  ),
   'counters.raise': write((ops, { name, value }: Named & { value: number }, by) => ops.counters.raise(name, value, by)),
   'queues.retry': write((ops, { name, ids, seenAt }: Letters, by) => ops.queues.retry(name, { ids, seenAt, ...by })),
   'queues.discard': write((ops, { name, ids, seenAt }: Letters, by) => ops.queues.discard(name, { ids, seenAt, ...by })),
@@ -124,7 +130,7 @@ export const calls = {
   'queues.runItem': write((ops, { name, item }: QueueItem, by) => ops.queues.runItem(name, item, by)),
   'queues.pause': write((ops, { name }: Named, by) => ops.queues.pause(name, by)),
   'queues.resume': write((ops, { name, ifRevision }: Named & Seen, by) => ops.queues.resume(name, { ifRevision, ...by })),
-  'queues.purge': write((ops, { name, seenAt }: SeenQueue, by) => ops.queues.purge(name, { seenAt, ...by })),
+  'queues.purge': write((ops, { name, seenAt }: SeenEntry, by) => ops.queues.purge(name, { seenAt, ...by })),
   'services.drain': write((ops, { service, id, ifRevision }: Instance, by) => ops.services.drain(service, id, { ifRevision, ...by })),
   'services.restore': write((ops, { service, id, ifRevision }: Instance, by) => ops.services.restore(service, id, { ifRevision, ...by })),
   'services.weight': write((ops, { service, id, weight, ifRevision }: Instance & { weight: number | null }, by) =>

@@ -79,7 +79,13 @@ export type {
   HiddenPart,
 } from './operations/apps/app.ts';
 export type { AppOperations } from './operations/apps/operations.ts';
-export type { BarrierInfo, BarrierList, BarrierOperations, ParticipantInfo } from './operations/barrier/operations.ts';
+export type {
+  BarrierChangeOptions,
+  BarrierInfo,
+  BarrierList,
+  BarrierOperations,
+  ParticipantInfo,
+} from './operations/barrier/operations.ts';
 export type { LeaseList, LeaseSummary } from './operations/cluster/leases.ts';
 export type { MachineInfo } from './operations/cluster/machines.ts';
 export type { ClusterOperations, LeaseListOptions } from './operations/cluster/operations.ts';
@@ -110,12 +116,12 @@ export type { TrialInfo, TrialProcess, TrialSetting } from './operations/config/
 export type { TrialEndOptions, TrialImportOptions, TrialOperations } from './operations/config/trial-operations.ts';
 export type { TrialOptions, TrialPlan } from './operations/config/trial-plan.ts';
 export type { TrialState } from './operations/config/trial-runner.ts';
-export type { Absence, Absences } from './operations/core/absence.ts';
+export type { Absence, Absences, ForgetOptions } from './operations/core/absence.ts';
 export type { ChangeFilter, ChangeOperations } from './operations/core/change-operations.ts';
 export type { LaterChanges } from './operations/core/later-changes.ts';
 export type { NamePrefix } from './operations/core/named-keys.ts';
 export type { StageContext, StagedOutcome, StagedRun, StagedState, StageOptions } from './operations/core/stages.ts';
-export type { CounterInfo, CounterList, CounterOperations } from './operations/counter/operations.ts';
+export type { CounterChangeOptions, CounterInfo, CounterList, CounterOperations } from './operations/counter/operations.ts';
 export type { Area, Check, Diagnosis, Finding, Notice } from './operations/doctor/finding.ts';
 export type { DoctorOperations } from './operations/doctor/operations.ts';
 export type { ElectionInfo, ElectionList, LeaderOperations } from './operations/election/operations.ts';
@@ -167,6 +173,7 @@ export type {
   SemaphoreCaller,
   SemaphoreFilter,
   SemaphoreInfo,
+  SemaphoreLimitOptions,
   SemaphoreList,
   SemaphoreOperations,
 } from './operations/semaphore/operations.ts';

@@ -1,4 +1,5 @@
 // Releases locks and permits, and deposes leaders, in the browser.
+import { once } from 'node:events';
 import { campaign, lock } from '@conclave/recipes';
 import { readLock, semaphore } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
@@ -28,7 +29,15 @@ async function start() {
 test('finds, draws and releases each reader of a lock', async () => {
   const it = await start();
   const { page } = it;
-  for (const application of ['first', 'second', 'third']) await readLock(await it.join(application), 'catalog');
+  for (const application of ['first', 'second', 'third']) {
+    const reader = await it.join(application);
+    await new Promise((held, failed) => {
+      readLock(reader, 'catalog', ({ signal }) => {
+        held(undefined);
+        return once(signal, 'abort');
+      }).catch(failed);
+    });
+  }
   lock(it.client, 'catalog').catch(() => undefined);
 
   await show(page, 'locks');
@@ -78,4 +87,31 @@ test('names the keys on the lease of a permit or a leader, and asks again if the
   expect(leader.isHeld).toBe(true);
   await it.confirm();
   await expect.poll(() => it.client.get('port'), { timeout: 60_000 }).toBeUndefined();
+});
+
+test('keeps a limit, a counter and a latch that have changed since their dialog was opened', async () => {
+  const it = await start();
+  const { ops, client, page } = it;
+  const refused = async (view: string, button: string | RegExp, change: () => Promise<unknown>, field?: string): Promise<void> => {
+    await show(page, view);
+    await it.open(button);
+    if (field !== undefined) await it.dialog.getByRole('textbox', { name: field }).fill('9');
+    await change();
+    await it.submit();
+    await it.dialog.getByText('Conflict').waitFor();
+    await page.keyboard.press('Escape');
+  };
+  await ops.semaphores.setLimit('exports', 1);
+  await refused('semaphores', 'Reset limit exports', () => ops.semaphores.setLimit('exports', 2));
+  await refused('semaphores', /^Set limit/, () => ops.semaphores.setLimit('exports', 3), 'Limit');
+  await ops.counters.set('sold', 1);
+  await refused('counters', 'Set sold', () => ops.counters.set('sold', 2), 'Value');
+  const recreate = async (): Promise<void> => {
+    await ops.barriers.remove('import');
+    await client.put('conclave/latch/1/import/count', '2');
+    await client.put('conclave/latch/1/import/joined/eu', '{}');
+  };
+  await recreate();
+  await refused('barriers?name=import', 'Count down eu', recreate);
+  await refused('barriers', 'Remove import', recreate);
 });

@@ -21,7 +21,7 @@ const countDown: Command<{ name: string; participant: string }> = {
       cli.terminal.warn(`"${participant}" has not joined this latch: check the name. Not done yet: ${working.join(', ')}`);
     const plan = [overview([latch]), `This counts "${participant}" as done. It cannot be undone.`];
     if (!(await cli.confirm('Count it down?', plan, { latch, participant }))) return;
-    const changed = await (await cli.operations()).barriers.countDown(name, participant, cli.change);
+    const changed = await (await cli.operations()).barriers.countDown(name, participant, { seenAt: latch.revision, ...cli.change });
     cli.show(changed, outcome(changed, `Counted "${participant}" as done`, `"${participant}" is done already`));
   },
 };
@@ -42,7 +42,11 @@ const remove: Command<{ name: string; kind?: string }> = {
       !(await cli.confirm('Remove it?', [overview(barriers), `This deletes "${name}". Those who wait for it get an error.`], { barriers }))
     )
       return;
-    const changed = await (await cli.operations()).barriers.remove(name, { kind: barriers[0]?.kind, ...cli.change });
+    const changed = await (await cli.operations()).barriers.remove(name, {
+      kind: barriers[0]?.kind,
+      seenAt: barriers[0]?.revision,
+      ...cli.change,
+    });
     cli.show(changed, outcome(changed, `Removed "${name}"`, `"${name}" is gone already`));
   },
 };

@@ -1,4 +1,4 @@
-import type { CounterInfo } from '@conclave/recipes/operations';
+import type { CounterChangeOptions, CounterInfo } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { assertPermitted, Failure, notFound } from '../failure.ts';
@@ -24,7 +24,7 @@ const set: Command<{ name: string; value: number }> = {
         ? `This creates the counter "${name}" with ${value}.`
         : `This changes the counter "${name}" from ${old.value} to ${value}.`;
     if (!(await cli.confirm('Set it?', plan, { name, old: old?.value ?? null, value }))) return;
-    const changed = await (await cli.operations()).counters.set(name, value, cli.change);
+    const changed = await (await cli.operations()).counters.set(name, value, changeOf(old, cli));
     cli.show(changed, outcome(changed, `Set "${name}" to ${value}`, `"${name}" is ${value} already`));
   },
 };
@@ -45,7 +45,7 @@ const remove: Command<{ name: string }> = {
       throw notFound('counter', name, known, 'Ids cannot be removed, because they would repeat.');
     }
     if (!(await cli.confirm('Remove it?', `This deletes the counter "${name}", which is ${counter.value}.`, { counter }))) return;
-    const changed = await ops.counters.remove(name, cli.change);
+    const changed = await ops.counters.remove(name, changeOf(counter, cli));
     cli.show(changed, outcome(changed, `Removed "${name}"`, `"${name}" is gone already`));
   },
 };
@@ -92,6 +92,11 @@ export const counters: Command<{ prefix?: string }> = {
     });
   },
 };
+
+/** Ties a change to the value in its question. With `--yes` there is none, so a busy counter can be changed too. */
+function changeOf(shown: CounterInfo | undefined, cli: Context): CounterChangeOptions {
+  return { ifValue: cli.options.yes === true ? undefined : (shown?.value ?? 0), ...cli.change };
+}
 
 async function find(kind: 'counters' | 'ids', name: string, cli: Context): Promise<CounterInfo | undefined> {
   const list = await (await cli.operations()).counters.list({ prefix: name, ...cli.request });

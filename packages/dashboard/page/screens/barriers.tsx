@@ -110,8 +110,7 @@ function Participants({ one }: { one: BarrierInfo }) {
           isCounting && {
             title: 'Actions',
             kind: 'actions',
-            cell: ({ participant, state }) =>
-              participant !== null && state !== 'done' && <CountDown name={one.name} participant={participant} />,
+            cell: ({ participant, state }) => participant !== null && state !== 'done' && <CountDown one={one} participant={participant} />,
           },
         ]}
       />
@@ -140,7 +139,7 @@ function State({ one: { kind, needed, arrived, lost, rounds } }: { one: BarrierI
   );
 }
 
-function Remove({ one: { name, kind, needed } }: { one: BarrierInfo }) {
+function Remove({ one: { name, kind, needed, revision } }: { one: BarrierInfo }) {
   if (kind === 'barrier' && needed !== null) return null;
   const dialog = () => (
     <Dialog
@@ -149,7 +148,7 @@ function Remove({ one: { name, kind, needed } }: { one: BarrierInfo }) {
       done={`${name} was removed.`}
       isDangerous
       journal="recorded"
-      run={(reason) => call('barriers.remove', { name, kind, reason })}
+      run={(reason) => call('barriers.remove', { name, kind, seenAt: revision, reason })}
     >
       <p>Processes that wait for it get an error. This cannot be undone.</p>
     </Dialog>
@@ -157,7 +156,7 @@ function Remove({ one: { name, kind, needed } }: { one: BarrierInfo }) {
   return <Action label="Remove" about={name} kind="danger" dialog={dialog} />;
 }
 
-function CountDown({ name, participant }: { name: string; participant: string }) {
+function CountDown({ one: { name, revision }, participant }: { one: BarrierInfo; participant: string }) {
   const dialog = () => (
     <Dialog
       title={`Count ${participant} as done?`}
@@ -165,7 +164,7 @@ function CountDown({ name, participant }: { name: string; participant: string })
       done={`${participant} counts as done.`}
       isDangerous
       journal="recorded"
-      run={(reason) => call('barriers.countDown', { name, participant, reason })}
+      run={(reason) => call('barriers.countDown', { name, participant, seenAt: revision, reason })}
     >
       <p>Processes that wait for {name} may then continue, even if this work was not done. This cannot be undone.</p>
     </Dialog>

@@ -112,12 +112,14 @@ function Change({ row: { name, value: old, isIds } }: { row: Row }) {
       isDangerous
       isBlocked={!isValid}
       journal="recorded"
-      run={(reason) => call(isIds ? 'counters.raise' : 'counters.set', { name, value, reason })}
+      run={(reason) =>
+        isIds ? call('counters.raise', { name, value, reason }) : call('counters.set', { name, value, ifValue: old, reason })
+      }
     >
       <p>
         {isIds
           ? 'New batches of ids will start above this number.'
-          : 'This replaces the value, even if a process has changed it in the meantime.'}
+          : `This replaces the value ${number(old)}, unless it has changed in the meantime.`}
         <Detail>This cannot be undone.</Detail>
       </p>
       <Field label="Value" value={text} onChange={setText} />

@@ -125,26 +125,26 @@ function Limit({ of: { limit, setLimit, askedLimits } }: { of: SemaphoreRow }) {
   );
 }
 
-function Changes({ of: { name, limit, setLimit } }: { of: SemaphoreRow }) {
+function Changes({ of: { name, limit, setLimit, limitRevision } }: { of: SemaphoreRow }) {
   const reset = () => (
     <Dialog
       title={`Reset the limit of ${name}?`}
       verb="Reset the limit"
       done={`The limit of ${name} was reset.`}
-      run={(reason) => call('semaphores.resetLimit', { name, reason })}
+      run={(reason) => call('semaphores.resetLimit', { name, ifRevision: limitRevision, reason })}
     >
       <p>This removes the override, so the limit in the code applies again.</p>
     </Dialog>
   );
   return (
     <>
-      <Action label="Set limit" about={name} dialog={() => <SetLimit name={name} limit={limit} />} />
+      <Action label="Set limit" about={name} dialog={() => <SetLimit name={name} limit={limit} limitRevision={limitRevision} />} />
       {setLimit !== null && <Action label="Reset limit" about={name} dialog={reset} />}
     </>
   );
 }
 
-function SetLimit({ name, limit }: Pick<SemaphoreRow, 'name' | 'limit'>) {
+function SetLimit({ name, limit, limitRevision }: Pick<SemaphoreRow, 'name' | 'limit' | 'limitRevision'>) {
   const [text, setText] = useState(`${limit ?? ''}`);
   return (
     <Dialog
@@ -152,7 +152,7 @@ function SetLimit({ name, limit }: Pick<SemaphoreRow, 'name' | 'limit'>) {
       verb="Set the limit"
       done={`The limit of ${name} is now ${text.trim()}.`}
       isBlocked={!/^\d+$/.test(text.trim())}
-      run={(reason) => call('semaphores.setLimit', { name, limit: Number(text), reason })}
+      run={(reason) => call('semaphores.setLimit', { name, limit: Number(text), ifRevision: limitRevision, reason })}
     >
       <Field label="Limit" hint="a whole number from 0 to 1000" value={text} onChange={setText} isRequired />
       <p>A higher limit takes effect immediately, and a lower one as the holders finish. With 0, all new callers wait.</p>

@@ -11,16 +11,16 @@ import {
   recordIn,
 } from '../../barrier/layout.ts';
 import { toParticipant } from '../../barrier/waiting.ts';
-import { toName } from '../../core/arguments.ts';
+import { type RevisionLike, toName, toRevision } from '../../core/arguments.ts';
 import { type ProcessInfo, processIn, processOf } from '../../core/identity.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import { authorshipRules } from '../../core/journal/journal.ts';
 import { recordedChange } from '../../core/journal/recorded-change.ts';
-import type { Snapshot, Writes } from '../../core/key-store.ts';
+import type { Snapshot, StoredKey, Writes } from '../../core/key-store.ts';
 import { type Listing, type ListQuery, type Problem, parseRecord } from '../../core/listings/listing.ts';
 import { NamedList, type NameFilter, type Selection } from '../../core/listings/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operator.ts';
-import { type CallOptions, notNull, oneOf } from '../../core/options.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
+import { aRevision, type CallOptions, notNull, oneOf } from '../../core/options.ts';
 import { changesBelow, entriesBelow } from '../core/named-keys.ts';
 
 export interface ParticipantInfo {
@@ -44,6 +44,16 @@ export interface BarrierInfo {
   readonly rounds: number;
   /** Up to 100, the lost and the working ones first. */
   readonly participants: readonly ParticipantInfo[];
+  /** Revision of the last write to its keys, for `seenAt`. */
+  readonly revision: string;
+}
+
+export interface BarrierChangeOptions extends ChangeOptions {
+  /**
+   * Revision at which you have seen it. It is a `conflict` if it was created again or has passed a round since, or if a participant that
+   * the change affects has joined since. Default: the present.
+   */
+  readonly seenAt?: RevisionLike | undefined;
 }
 
 export interface BarrierList extends Listing {
@@ -59,8 +69,10 @@ const participantsMax = 100;
 const order: readonly ParticipantInfo['state'][] = ['lost', 'working', 'waiting', 'done'];
 
 const barrierList = new NamedList('barriers', 'a barrier or latch', barrierQuery);
-const removeTable = new OperationTable<ChangeOptions & { readonly kind?: BarrierInfo['kind'] | undefined }>('barriers.remove', {
-  ...authorshipRules,
+const changeRules = { ...authorshipRules, seenAt: aRevision };
+const countDownTable = new OperationTable<BarrierChangeOptions>('barriers.countDown', changeRules);
+const removeTable = new OperationTable<BarrierChangeOptions & { readonly kind?: BarrierInfo['kind'] | undefined }>('barriers.remove', {
+  ...changeRules,
   kind: notNull(oneOf('barrier', 'latch')),
 });
 
@@ -103,13 +115,19 @@ export class BarrierOperations {
   }
 
   /** Counts a latch down in place of a participant. @throws ConclaveError `conflict` if there is no such latch, `invalid-argument`, … */
-  async countDown(name: string, participant: string, options: ChangeOptions = {}): Promise<Changed> {
-    const { count, done } = latchKeys(toName(name, 'a latch'));
+  async countDown(name: string, participant: string, options: BarrierChangeOptions = {}): Promise<Changed> {
+    const { seenAt, ...checked } = countDownTable.check(options);
+    const isNew = newSince(seenAt);
+    const { count, done, alive } = latchKeys(toName(name, 'a latch'));
     const target = done + toParticipant(participant);
+    const presence = alive + toParticipant(participant);
     const plan = ({ keys }: Snapshot): Writes => {
       const stored = keys.get(count);
       if (stored === undefined) throw conflict(`there is no latch "${name}", so nothing was written`);
+      if (isNew(stored)) throw conflict(`the latch "${name}" was created again, so nothing was written: list it again`);
       if (keys.has(target)) return new Map();
+      if (isNew(keys.get(presence)))
+        throw conflict(`"${participant}" has joined the latch "${name}" since, so nothing was written: list it again`);
       // Writing the count makes the change depend on its existence.
       return new Map([
         [count, stored.value],
@@ -118,8 +136,14 @@ export class BarrierOperations {
     };
     return await recordedChange(
       this.#operator,
-      { subject: `the latch "${name}"`, targets: [count, target], plan, scope, action: 'count-down' },
-      changeTable.check(options),
+      {
+        subject: `the latch "${name}"`,
+        targets: [count, target, ...(seenAt === undefined ? [] : [presence])],
+        plan,
+        scope,
+        action: 'count-down',
+      },
+      checked,
     );
   }
 
@@ -129,8 +153,9 @@ export class BarrierOperations {
    *
    * @throws ConclaveError `conflict` if there is only a barrier with participants, `invalid-argument`, …
    */
-  async remove(name: string, options: ChangeOptions & { readonly kind?: BarrierInfo['kind'] | undefined } = {}): Promise<Changed> {
-    const { kind, ...checked } = removeTable.check(options);
+  async remove(name: string, options: BarrierChangeOptions & { readonly kind?: BarrierInfo['kind'] | undefined } = {}): Promise<Changed> {
+    const { kind, seenAt, ...checked } = removeTable.check(options);
+    const isNew = newSince(seenAt);
     const own = toName(name, 'a barrier or latch');
     const { passed, members } = barrierKeys(own);
     const latch = latchKeys(own);
@@ -138,9 +163,14 @@ export class BarrierOperations {
       const isInUse = [...keys.keys()].some((one) => one.startsWith(members));
       if (isInUse && !keys.has(latch.count))
         throw conflict(`the barrier "${name}" has participants, and goes away when they leave: nothing was written`);
+      const isUsedAgain = [...keys.values()].some((kv) =>
+        kv.key === passed ? !isInUse && isNew(kv, 'modRevision') : kv.key.startsWith(latch.all) && isNew(kv),
+      );
+      if (isUsedAgain) throw conflict(`"${name}" has been joined or used again since, so nothing was written: list it again`);
       return new Map([latch.count, ...(isInUse ? [] : [passed])].filter((one) => keys.has(one)).map((one) => [one, undefined]));
     };
-    const targets = [...(kind === 'latch' ? [] : [passed, prefix(members)]), ...(kind === 'barrier' ? [] : [latch.count])];
+    const ofLatch = seenAt === undefined ? [latch.count] : [latch.count, prefix(latch.alive)];
+    const targets = [...(kind === 'latch' ? [] : [passed, prefix(members)]), ...(kind === 'barrier' ? [] : ofLatch)];
     const changed = await recordedChange(this.#operator, { subject: `"${name}"`, targets, plan, scope, action: 'remove' }, checked);
     if (kind === 'barrier') return changed;
     // The participants are too many for the recorded change. If this fails, the list has them as a problem.
@@ -151,6 +181,17 @@ export class BarrierOperations {
     await clearing.commit({ deadlineMs: checked.deadlineMs, signal: checked.signal });
     return changed;
   }
+}
+
+/** Returns a function that tells whether a key was created, or written, after a revision. */
+function newSince(seenAt: RevisionLike | undefined) {
+  const seen = seenAt === undefined ? undefined : toRevision(seenAt, 'seenAt');
+  return (kv: StoredKey | undefined, field: 'createRevision' | 'modRevision' = 'createRevision'): boolean =>
+    seen !== undefined && kv !== undefined && (kv as KeyValue)[field] > seen;
+}
+
+function lastWriteIn(kvs: readonly KeyValue[]): string {
+  return `${kvs.reduce((last, { modRevision }) => Math.max(last, Number(modRevision)), 0)}`;
 }
 
 function conflict(message: string): ConclaveError {
@@ -185,7 +226,16 @@ function barrierIn(name: string, kvs: readonly KeyValue[], problems: Problem[]):
   });
   const needed = members[0]?.parties ?? null;
   const rounds = Number(passed?.version ?? 0);
-  return { name, kind: 'barrier', needed, arrived: countOf(all, 'waiting'), lost: 0, rounds, participants: firstOf(all) };
+  return {
+    name,
+    kind: 'barrier',
+    needed,
+    arrived: countOf(all, 'waiting'),
+    lost: 0,
+    rounds,
+    participants: firstOf(all),
+    revision: lastWriteIn(kvs),
+  };
 }
 
 function latchIn(name: string, kvs: readonly KeyValue[], problems: Problem[]): BarrierInfo | undefined {
@@ -206,6 +256,7 @@ function latchIn(name: string, kvs: readonly KeyValue[], problems: Problem[]): B
     lost: isOpen ? 0 : countOf(all, 'lost'),
     rounds: Number(isOpen),
     participants: firstOf(all),
+    revision: lastWriteIn(kvs),
   };
 }
 

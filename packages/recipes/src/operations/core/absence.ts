@@ -1,13 +1,15 @@
 /** Reads and deletes the records of `core/presence/presence.ts`. */
 
 import { ConclaveError, del, type KeyValue, key as keyOf, type Namespace, prefix, put, type RequestOptions } from '@conclave/sdk';
-import { nameOfPart, namePart } from '../../core/arguments.ts';
+import { nameOfPart, namePart, type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { type ProcessInfo, processIn, timeIn } from '../../core/identity.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
+import { authorshipRules } from '../../core/journal/journal.ts';
 import { recordedChange } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Targets, Writes } from '../../core/key-store.ts';
 import { type Problem, parseRecord } from '../../core/listings/listing.ts';
-import type { Changed, ChangeOptions, Operator } from '../../core/operator.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
+import { aRevision } from '../../core/options.ts';
 import { type Ledger, type Loss, lossIn } from '../../core/presence/deaths.ts';
 import { type AbsenceKind, type PresenceKeys, presenceKeysOf, presenceRoot, warnOfRecord } from '../../core/presence/presence.ts';
 
@@ -22,6 +24,8 @@ export interface Absence {
   readonly process: ProcessInfo | null;
   /** Set for a job that has `died`, if a process that the store cannot see has had it too, and may still run it. */
   readonly isUncertain?: true;
+  /** Revision of the last start or stop, for `ifRevision` of `forget`. */
+  readonly revision: string;
 }
 
 /** Fields of the answers about services, schedules, groups and elections that tell what should be there. Each is missing if it would be empty. */
@@ -86,8 +90,16 @@ export function absencesIn(kvs: readonly KeyValue[], listed: readonly Listed[], 
     const standing = new Set<unknown>(entry?.drains);
     const isDrained = drains.length > 0 && drains.every((one) => standing.has(one));
     if (entry?.hasProcess(revision)) unrecorded.push(name);
-    else if (isStopped || isDrained) absent.push({ name, state: 'stopped', at, process });
-    else absent.push({ name, state: 'died', at, process, ...(entry?.mayHaveProcess === true && { isUncertain: true }) });
+    else if (isStopped || isDrained) absent.push({ name, state: 'stopped', at, process, revision: `${revision}` });
+    else
+      absent.push({
+        name,
+        state: 'died',
+        at,
+        process,
+        revision: `${revision}`,
+        ...(entry?.mayHaveProcess === true && { isUncertain: true }),
+      });
   }
   const losses = [...ledgersIn(kvs, listed)].flatMap(
     ([name, ledger]) => (records.get(name)?.isStopped === false && lossIn(name, ledger)) || [],
@@ -177,6 +189,13 @@ export async function dropRecord(
   await deletion.commit({ deadlineMs, signal }).catch((err: unknown) => warnOfRecord(client, err, message));
 }
 
+export interface ForgetOptions extends ChangeOptions {
+  /** Revision of the absence that you have seen. If a process has started since, it is a `conflict`. Default: any. */
+  readonly ifRevision?: RevisionLike | undefined;
+}
+
+export const forgetTable: OperationTable<ForgetOptions> = new OperationTable('forget', { ...authorshipRules, ifRevision: aRevision });
+
 export interface Forgetting {
   readonly kind: AbsenceKind;
   readonly name: string;
@@ -187,16 +206,20 @@ export interface Forgetting {
 }
 
 /** Deletes the record of an entry that has no process, with an entry in the journal. Writes nothing if there is no record. */
-export async function forget(operator: Operator, forgetting: Forgetting, options: ChangeOptions): Promise<Changed> {
+export async function forget(operator: Operator, forgetting: Forgetting, options: ForgetOptions): Promise<Changed> {
   const { kind, name, processes, leftovers } = forgetting;
   const presence = presenceKeysOf(kind, name);
   const { subject, record, marks } = presence;
   const targets: Targets = [record, prefix(marks), prefix(processes), ...(leftovers === undefined ? [] : [prefix(leftovers)])];
+  const seen = options.ifRevision === undefined ? undefined : toRevision(options.ifRevision, 'ifRevision');
   const plan = ({ keys }: Snapshot): Writes => {
     const all = [...keys.keys()];
-    if (!all.some((key) => key.startsWith(marks) || key.startsWith(processes)))
-      return new Map(keys.has(record) ? all.map((key) => [key, undefined]) : []);
-    const message = `${subject} has a process, so nothing was forgotten: stop it first, or wait until its lease has expired`;
+    const hasProcess = all.some((key) => key.startsWith(marks) || key.startsWith(processes));
+    const hasRunAgain = seen !== undefined && (keys.get(record)?.modRevision ?? seen) !== seen;
+    if (!hasProcess && !hasRunAgain) return new Map(keys.has(record) ? all.map((key) => [key, undefined]) : []);
+    const message = hasProcess
+      ? `${subject} has a process, so nothing was forgotten: stop it first, or wait until its lease has expired`
+      : `${subject} has had a process since, so nothing was forgotten: list it again`;
     throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
   };
   const changed = await recordedChange(

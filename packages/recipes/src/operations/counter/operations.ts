@@ -2,12 +2,13 @@ import { ConclaveError, type Feed, type KeyValue } from '@conclave/sdk';
 import { toName } from '../../core/arguments.ts';
 import { valueChange } from '../../core/journal/edit-summary.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
+import { authorshipRules } from '../../core/journal/journal.ts';
 import { recordedChange } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../../core/key-store.ts';
 import { type Listing, type ListQuery, type Problem, parseRecord } from '../../core/listings/listing.ts';
 import { NamedList, type NameFilter, type Selection } from '../../core/listings/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, type Operator } from '../../core/operator.ts';
-import { assertValue, type CallOptions, wholeNumber } from '../../core/options.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operator.ts';
+import { assertValue, type CallOptions, notNull, wholeNumber } from '../../core/options.ts';
 import { counterKey, counterRoot, idsKey, idsRoot, parseValue, valueMax } from '../../counter/layout.ts';
 import { changesBelow, entriesBelow } from '../core/named-keys.ts';
 
@@ -24,9 +25,18 @@ export interface CounterList extends Listing {
   readonly hasMore: boolean;
 }
 
+export interface CounterChangeOptions extends ChangeOptions {
+  /** Value that you have seen. Another one stays, and causes a `conflict`. A missing counter has 0. Default: any value. */
+  readonly ifValue?: number | undefined;
+}
+
 const scope = 'counters';
 const roots = [counterRoot, idsRoot];
 const counterList = new NamedList('counters', 'a counter', counterQuery);
+const writeTable = new OperationTable<CounterChangeOptions>('a change of a counter', {
+  ...authorshipRules,
+  ifValue: notNull(wholeNumber(-valueMax, valueMax)),
+});
 
 export const counterChanges: ChangeSource = {
   ...changesBelow('counter', scope, roots),
@@ -67,13 +77,13 @@ export class CounterOperations {
   }
 
   /** Gives a counter a value. @throws ConclaveError `conflict` if other processes keep adding to it, `invalid-argument`, … */
-  async set(name: string, value: number, options: ChangeOptions = {}): Promise<Changed> {
+  async set(name: string, value: number, options: CounterChangeOptions = {}): Promise<Changed> {
     assertValue('the value', value, wholeNumber(-valueMax, valueMax));
     return await this.#write('set', name, `${value}`, options);
   }
 
   /** Deletes a counter, which then starts at 0 again. Throws as `set`. */
-  async remove(name: string, options: ChangeOptions = {}): Promise<Changed> {
+  async remove(name: string, options: CounterChangeOptions = {}): Promise<Changed> {
     return await this.#write('remove', name, undefined, options);
   }
 
@@ -98,14 +108,17 @@ export class CounterOperations {
     );
   }
 
-  #write(action: string, name: string, value: string | undefined, options: ChangeOptions): Promise<Changed> {
+  #write(action: string, name: string, value: string | undefined, options: CounterChangeOptions): Promise<Changed> {
+    const { ifValue, ...checked } = writeTable.check(options);
     const target = counterKey(toName(name, 'a counter'));
-    const plan = ({ keys }: Snapshot): Writes => new Map(keys.get(target)?.value === value ? [] : [[target, value]]);
-    return recordedChange(
-      this.#operator,
-      { subject: `the counter "${name}"`, targets: [target], plan, scope, action },
-      changeTable.check(options),
-    );
+    const plan = ({ keys }: Snapshot): Writes => {
+      const stored = keys.get(target)?.value;
+      if (stored === value) return new Map();
+      if (ifValue === undefined || Number(stored ?? 0) === ifValue) return new Map([[target, value]]);
+      const message = `the counter "${name}" is no longer ${ifValue}, so nothing was written. If it keeps changing, "conclave counters ${action}" with --yes takes any value`;
+      throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    };
+    return recordedChange(this.#operator, { subject: `the counter "${name}"`, targets: [target], plan, scope, action }, checked);
   }
 }
 

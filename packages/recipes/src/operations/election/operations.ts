@@ -2,7 +2,7 @@ import type { Feed } from '@conclave/sdk';
 import { toName } from '../../core/arguments.ts';
 import type { Listing } from '../../core/listings/listing.ts';
 import type { NameFilter } from '../../core/listings/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operator.ts';
+import { type Changed, OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { markOf, processOfCandidate } from '../../election/candidate-keys.ts';
 import {
@@ -18,7 +18,7 @@ import {
   removeRules,
   waitlistFilterRules,
 } from '../../waitlist/queues.ts';
-import { type Absences, absencesIn, forget } from '../core/absence.ts';
+import { type Absences, absencesIn, type ForgetOptions, forget, forgetTable } from '../core/absence.ts';
 
 /** Election with at least one candidate. */
 export interface ElectionInfo {
@@ -99,8 +99,8 @@ export class LeaderOperations {
    * await operations(client, { by: 'ada' }).leaders.forget('old-mailer', { reason: 'retired' });
    * ```
    */
-  async forget(election: string, options: ChangeOptions = {}): Promise<Changed> {
-    const checked = changeTable.check(options);
+  async forget(election: string, options: ForgetOptions = {}): Promise<Changed> {
+    const checked = forgetTable.check(options);
     const name = toName(election, 'an election');
     return await forget(this.#operator, { kind: 'election', name, processes: `${name}/` }, checked);
   }

@@ -1,15 +1,16 @@
 import { ConclaveError, type Feed, type KeyValue, prefix } from '@conclave/sdk';
-import { toName, toRevision } from '../../core/arguments.ts';
+import { type RevisionLike, toName, toRevision } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import { valueChange } from '../../core/journal/edit-summary.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
+import { authorshipRules } from '../../core/journal/journal.ts';
 import { type RecordedSwap, recordedChange, recordedUndo } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../../core/key-store.ts';
 import type { Listing, ListQuery, Problem } from '../../core/listings/listing.ts';
 import { NamedList, type NameFilter, type Selection } from '../../core/listings/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operator.ts';
-import { assertValue, type CallOptions, wholeNumber } from '../../core/options.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
+import { aRevision, assertValue, type CallOptions, wholeNumber } from '../../core/options.ts';
 import { keysOf, limitIn, limitMax, limitsRoot, nameIn, placesRoot, waiterIn } from '../../semaphore/layout.ts';
 import { askerIn } from '../../waitlist/holder.ts';
 import { freedWith, type HolderRemoved, type RemoveOptions, removeRules } from '../../waitlist/queues.ts';
@@ -33,11 +34,18 @@ export interface SemaphoreInfo {
   readonly limit: number | null;
   /** Limit that an operator has set. */
   readonly setLimit: number | null;
+  /** Revision at which that limit was set, for `ifRevision`. It is `0` without one. */
+  readonly limitRevision: string;
   /** Limits in the code of the present callers, ascending. More than one means that they disagree. */
   readonly askedLimits: readonly number[];
   readonly holders: readonly SemaphoreCaller[];
   /** Next holder first. */
   readonly waiters: readonly SemaphoreCaller[];
+}
+
+export interface SemaphoreLimitOptions extends ChangeOptions {
+  /** The `limitRevision` that you have seen. A later change of the limit stays, and causes a `conflict`. Default: any. */
+  readonly ifRevision?: RevisionLike | undefined;
 }
 
 export interface SemaphoreList extends Listing {
@@ -65,6 +73,7 @@ export const semaphoreChanges: ChangeSource = {
 };
 
 const semaphoreList = new NamedList('semaphores', 'a semaphore', semaphoreQuery);
+const limitTable = new OperationTable<SemaphoreLimitOptions>('a change of a limit', { ...authorshipRules, ifRevision: aRevision });
 const releaseTable = new OperationTable<RemoveOptions>('semaphores.release', removeRules);
 
 /**
@@ -110,9 +119,9 @@ export class SemaphoreOperations {
    * and 0 gives no new ones.
    *
    * @param limit - from 0 to 1,000
-   * @throws ConclaveError `invalid-argument`, `permission-denied`, …
+   * @throws ConclaveError `conflict`, `invalid-argument`, `permission-denied`, …
    */
-  async setLimit(name: string, limit: number, options: ChangeOptions = {}): Promise<Changed> {
+  async setLimit(name: string, limit: number, options: SemaphoreLimitOptions = {}): Promise<Changed> {
     assertValue('limit', limit, wholeNumber(0, limitMax));
     return await this.#writeLimit(name, `${limit}`, options);
   }
@@ -120,9 +129,9 @@ export class SemaphoreOperations {
   /**
    * Lets the limits in the code of the callers apply again.
    *
-   * @throws ConclaveError `permission-denied`, …
+   * @throws ConclaveError `conflict`, `permission-denied`, …
    */
-  async resetLimit(name: string, options: ChangeOptions = {}): Promise<Changed> {
+  async resetLimit(name: string, options: SemaphoreLimitOptions = {}): Promise<Changed> {
     return await this.#writeLimit(name, undefined, options);
   }
 
@@ -152,11 +161,19 @@ export class SemaphoreOperations {
     return { ...(await this.#change(validName, { action: 'release', targets: [holder.key], plan }, checked)), ...others };
   }
 
-  #writeLimit(given: string, value: string | undefined, options: ChangeOptions): Promise<Changed> {
+  #writeLimit(given: string, value: string | undefined, options: SemaphoreLimitOptions): Promise<Changed> {
     const name = toName(given, 'a semaphore');
     const { limit } = keysOf(name);
-    const plan = ({ keys }: Snapshot): Writes => new Map(keys.get(limit)?.value === value ? [] : [[limit, value]]);
-    return this.#change(name, { action: value === undefined ? 'reset' : 'set', targets: [limit], plan }, changeTable.check(options));
+    const { ifRevision, ...checked } = limitTable.check(options);
+    const seen = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision', 0n);
+    const plan = ({ keys }: Snapshot): Writes => {
+      const stored = keys.get(limit);
+      if (stored?.value === value) return new Map();
+      if (seen === undefined || (stored?.modRevision ?? 0n) === seen) return new Map([[limit, value]]);
+      const message = `the limit of the semaphore "${name}" was ${stored ? 'set' : 'reset'} since, so nothing was written: list it again`;
+      throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    };
+    return this.#change(name, { action: value === undefined ? 'reset' : 'set', targets: [limit], plan }, checked);
   }
 
   #change(name: string, swap: Pick<RecordedSwap, 'action' | 'targets' | 'plan'>, options: ChangeOptions): Promise<Changed> {
@@ -199,5 +216,6 @@ function infoOf(name: string, kvs: KeyValue[], problems: Problem[]): SemaphoreIn
     (isHeld ? holders : waiters).push({ token: `${createRevision}`, process, askedAt, limit });
   }
   const askedLimits = [...new Set([...holders, ...waiters].flatMap(({ limit }) => limit ?? []))].sort((one, other) => one - other);
-  return { name, limit: setLimit ?? askedLimits[0] ?? null, setLimit, askedLimits, holders, waiters };
+  const limitRevision = `${kvs.find(({ key }) => key === keysOf(name).limit)?.modRevision ?? 0}`;
+  return { name, limit: setLimit ?? askedLimits[0] ?? null, setLimit, limitRevision, askedLimits, holders, waiters };
 }

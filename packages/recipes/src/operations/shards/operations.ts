@@ -2,11 +2,11 @@ import type { Feed, KeyValue } from '@conclave/sdk';
 import { toName } from '../../core/arguments.ts';
 import type { Listing, ListQuery, Problem } from '../../core/listings/listing.ts';
 import { NamedList, type NameFilter, type Selection } from '../../core/listings/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, type Operator } from '../../core/operator.ts';
+import type { Changed, Operator } from '../../core/operator.ts';
 import type { CallOptions } from '../../core/options.ts';
 import { presenceRootOf } from '../../core/presence/presence.ts';
 import { type Grant, isDisputed, Layout, type ShardMember, shardsRoot } from '../../shards/layout.ts';
-import { type Absences, absencesIn, forget } from '../core/absence.ts';
+import { type Absences, absencesIn, type ForgetOptions, forget, forgetTable } from '../core/absence.ts';
 import { entriesBelow, nameBelow } from '../core/named-keys.ts';
 
 /** Member of a group with its share. */
@@ -107,8 +107,8 @@ export class ShardOperations {
    * await operations(client, { by: 'ada' }).shards.forget('old-tenants', { reason: 'retired' });
    * ```
    */
-  async forget(group: string, options: ChangeOptions = {}): Promise<Changed> {
-    const checked = changeTable.check(options);
+  async forget(group: string, options: ForgetOptions = {}): Promise<Changed> {
+    const checked = forgetTable.check(options);
     const name = toName(group, 'a group');
     return await forget(this.#operator, { kind: 'shards', name, processes: new Layout(name).members }, checked);
   }
