@@ -196,6 +196,10 @@ onEveryTarget('operations on locks with few permissions', (target) => {
     held.signal.addEventListener('abort', ignore);
 
     const ops = operations(cart);
+    await lock(root, ['shop/accounts/2', 'shop/accounts/3', 'shop/hidden'], async ({ token }) => {
+      const freed = await ops.locks.release('accounts/2', { token, preview: true });
+      expect(freed).toMatchObject({ otherLocks: ['accounts/3'], attachedKeys: [] });
+    });
     const list = await ops.locks.list();
     expect(list).toMatchObject({
       locks: [{ name: 'accounts/1' }],
