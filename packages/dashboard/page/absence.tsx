@@ -3,24 +3,22 @@
 import type { Absence } from '@conclave/recipes/operations';
 import { call } from './connection.ts';
 import { Action, Dialog } from './dialog.tsx';
+import { count } from './format.ts';
 import { Badge, Notice, Process, Time } from './parts.tsx';
 
 const kinds = {
   service: {
     action: 'services.forget',
     died: 'All instances have died, so calls to this service fail.',
-    loss: 'Its overrides are deleted. ',
   },
   job: {
     action: 'jobs.forget',
     died: 'All known processes of this job have died.',
-    loss: 'Its runs, pause and requests are deleted. ',
   },
-  shards: { action: 'shards.forget', died: 'All members have died, so no item has an owner.', loss: '' },
+  shards: { action: 'shards.forget', died: 'All members have died, so no item has an owner.' },
   election: {
     action: 'leaders.forget',
     died: 'All candidates have died, have thrown, hang or fail their health check, so nobody leads.',
-    loss: '',
   },
 } as const;
 
@@ -44,8 +42,12 @@ export function AbsenceNotice({ kind, absence: { state, process, at, isUncertain
   );
 }
 
-export function Forget({ kind, absence: { name, revision } }: Absent) {
-  const { action, loss } = kinds[kind];
+/** @param losses - number and noun of each kind of thing that is deleted with the record */
+export function Forget(props: Absent & { losses?: readonly (readonly [number, string])[] }) {
+  const { kind, absence, losses = [] } = props;
+  const { name, revision } = absence;
+  const { action } = kinds[kind];
+  const lost = losses.flatMap(([many, noun]) => (many > 0 ? count(many, noun) : []));
   const dialog = () => (
     <Dialog
       title={`Forget ${name}?`}
@@ -56,7 +58,7 @@ export function Forget({ kind, absence: { name, revision } }: Absent) {
       run={(reason) => call(action, { name, ifRevision: revision, reason })}
     >
       <p>Do this if it is gone for good. It is no longer listed or reported, until a process starts it again.</p>
-      <p>{loss}This cannot be undone.</p>
+      <p>{lost.length > 0 && `It deletes ${new Intl.ListFormat('en').format(lost)}. `}This cannot be undone.</p>
     </Dialog>
   );
   return <Action label="Forget" about={name} dialog={dialog} />;

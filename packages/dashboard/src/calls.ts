@@ -106,11 +106,8 @@ export const calls = {
     if (pause !== null && pause.at !== pausedAt) throw new Refusal(409, 'conflict', `${name} was paused again, so it stays paused`);
     return await ops.jobs.resume(name, by);
   }),
-  'jobs.forget': write(async (ops, { name }: Named, by) => {
-    if ((await ops.jobs.get(name)).absent === undefined) throw new Refusal(409, 'conflict', `${name} has a process again, so it stays`);
-    return await ops.jobs.remove(name, by);
-  }),
-  'services.forget': write((ops, { name }: Named, by) => ops.services.forget(name, by)),
+  'jobs.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.jobs.remove(name, { ifRevision, ...by })),
+  'services.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.services.forget(name, { ifRevision, ...by })),
   'leaders.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.leaders.forget(name, { ifRevision, ...by })),
   'shards.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.shards.forget(name, { ifRevision, ...by })),
   'barriers.countDown': write((ops, { name, participant, seenAt }: SeenEntry & { participant: string }, by) =>

@@ -145,6 +145,35 @@ test('shows the times of a job with their zone, and announces only runs that a r
   expect(await violationsOf(page)).toEqual([]);
 });
 
+test('forgets a job or a service only with what its dialog has counted', async () => {
+  const { client, ops, page, button, see } = await start();
+  await (await schedule(client, 'nightly', '0 3 * * *', () => undefined)).close();
+  const instance = await register(client, 'cart', { id: 'a', address: '10.0.0.7:80' });
+  await ops.services.weight('cart', 'a', 2);
+  await instance.close();
+  await ops.jobs.pause('nightly');
+  const cases = [
+    ['jobs', 'nightly', () => ops.jobs.run('nightly'), '1 pause', 'run requested', '1 waiting request and 1 pause'],
+    ['services?name=cart', 'cart', () => ops.services.weight('cart', 'a', 3), '1 override', '{"weight":3}', '1 override'],
+  ] as const;
+  for (const [view, name, change, before, shown, after] of cases) {
+    await show(page, view);
+    await button(`Forget ${name}`).click();
+    await see(`It deletes ${before}.`);
+    await change();
+    await button('Forget').click();
+    await see('so nothing was forgotten');
+    await button('Cancel').click();
+    await see(shown);
+    await button(`Forget ${name}`).click();
+    await see(`It deletes ${after}.`);
+    await client.put('unrelated', '');
+    await button('Forget').click();
+    await see(`${name} was forgotten.`);
+  }
+  expect((await ops.jobs.list()).jobs).toEqual([]);
+});
+
 test('says that the last run of an overdue job has not ended', async () => {
   const { client, page, see } = await start();
   await schedule(client, 'hangs', { intervalMs: 1_000 }, ({ signal }) => new Promise((end) => signal.addEventListener('abort', end)));

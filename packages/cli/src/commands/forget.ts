@@ -1,4 +1,4 @@
-import type { Absence, Absences, CallOptions, Changed, ChangeOptions, Listing, NameFilter, Operations } from '@conclave/recipes/operations';
+import type { Absences, CallOptions, Changed, ForgetOptions, Listing, NameFilter, Operations } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, reasonOption } from '../command.ts';
 import { assertPermitted, Failure, notFound } from '../failure.ts';
 import { absenceText } from '../output/absence.ts';
@@ -14,7 +14,7 @@ interface Kind {
   readonly example: string;
   /** Returns the list, with the names of its entries. */
   list(ops: Operations, options: NameFilter & CallOptions): Promise<Listing & Absences & { readonly names: readonly string[] }>;
-  forget(ops: Operations, name: string, options: ChangeOptions, shown: Absence): Promise<Changed>;
+  forget(ops: Operations, name: string, options: ForgetOptions): Promise<Changed>;
 }
 
 const withNames = <T>(list: T, entries: readonly { readonly name: string }[]) => ({ ...list, names: entries.map(({ name }) => name) });
@@ -42,7 +42,7 @@ const kinds: readonly Kind[] = [
     loss: '',
     example: 'old-tenants',
     list: (ops, options) => ops.shards.list(options).then((list) => withNames(list, list.groups)),
-    forget: (ops, name, options, { revision }) => ops.shards.forget(name, { ifRevision: revision, ...options }),
+    forget: (ops, name, options) => ops.shards.forget(name, options),
   },
   {
     name: 'election',
@@ -50,7 +50,7 @@ const kinds: readonly Kind[] = [
     loss: '',
     example: 'old-mailer',
     list: (ops, options) => ops.leaders.list(options).then((list) => withNames(list, list.elections)),
-    forget: (ops, name, options, { revision }) => ops.leaders.forget(name, { ifRevision: revision, ...options }),
+    forget: (ops, name, options) => ops.leaders.forget(name, options),
   },
 ];
 
@@ -89,7 +89,7 @@ function verbOf(kind: Kind): Command<{ name: string }> {
         `This forgets the ${noun} "${name}"${loss}. It cannot be undone.`,
       ];
       if (!(await cli.confirm('Forget it?', plan, { absence }))) return;
-      const changed = await kind.forget(ops, name, cli.change, absence);
+      const changed = await kind.forget(ops, name, { ifRevision: absence.revision, ...cli.change });
       cli.show(changed, outcome(changed, `Forgot the ${noun} "${name}"`, `"${name}" is forgotten already`));
     },
   };

@@ -73,9 +73,12 @@ const remove: Command<{ name: string }> = {
   options: { ...reasonOption, ...confirmOptions },
   async run({ name }, cli) {
     const ops = await cli.operations();
-    const { job } = await ops.jobs.get(name, cli.request);
+    const { job, revision, recordsDenied } = await ops.jobs.get(name, cli.request);
+    // The condition covers the job's record, which a narrow role may not read.
+    const ifRevision = recordsDenied === undefined ? revision : undefined;
     const plan = `This deletes the job "${name}" with the record of ${count(job.runs.length, 'run')}${job.pause ? ' and its pause' : ''}.`;
-    if (await cli.confirm('Delete it?', plan, { job })) cli.show(await ops.jobs.remove(name, cli.change), `Removed "${name}".`);
+    if (await cli.confirm('Delete it?', plan, { job }))
+      cli.show(await ops.jobs.remove(name, { ifRevision, ...cli.change }), `Removed "${name}".`);
   },
 };
 

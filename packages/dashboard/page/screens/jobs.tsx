@@ -331,7 +331,12 @@ function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
 }
 
 function Controls({ job }: { job: JobRow }) {
-  const { name, pause, definition, absence } = job;
+  const { name, pause, definition, absence, runs, requests } = job;
+  const losses = [
+    [runs.length, 'recorded run'],
+    [requests.length, 'waiting request'],
+    [pause === null ? 0 : 1, 'pause'],
+  ] as const;
   const ignored = definition === null && (
     <Notice tone="warning">Only processes on an older version have run this job, and they ignore this.</Notice>
   );
@@ -349,7 +354,7 @@ function Controls({ job }: { job: JobRow }) {
       ) : (
         <Action label="Resume" about={name} dialog={() => <Resume job={job} />} />
       )}
-      {absence && <Forget kind="job" absence={absence} />}
+      {absence && <Forget kind="job" absence={absence} losses={losses} />}
     </>
   );
 }

@@ -87,7 +87,8 @@ function All() {
                   list.rows.some(({ absence }) => absence !== null) && {
                     title: 'Actions',
                     kind: 'actions',
-                    cell: ({ absence, instances }) => absence && instances === 0 && <Forget kind="service" absence={absence} />,
+                    cell: ({ absence, instances, unusedCount }) =>
+                      absence && instances === 0 && <Forget kind="service" absence={absence} losses={[[unusedCount, 'override']]} />,
                   },
                 ]}
               />
@@ -109,7 +110,7 @@ function One({ name }: { name: string }) {
     <>
       <Heading title={name} path={[['Services', linkTo('services')]]} badge={absence && <AbsenceBadge absence={absence} />}>
         {isGone ? (
-          <Forget kind="service" absence={absence} />
+          <Forget kind="service" absence={absence} losses={[[answer.value?.summary.unusedCount ?? 0, 'override']]} />
         ) : (
           <>
             <Toggle label="Only out of traffic" />
@@ -203,7 +204,7 @@ function One({ name }: { name: string }) {
             {list.unusedOverrides.length > 0 && (
               <Card
                 title="Overrides without an instance"
-                note={`${number(list.unusedCount)}; they apply when an instance with that id registers`}
+                note={`${number(list.summary.unusedCount)}; they apply when an instance with that id registers`}
               >
                 <Table
                   label="Overrides without an instance"

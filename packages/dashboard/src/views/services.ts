@@ -13,13 +13,14 @@ export interface ServiceRow {
   readonly versions: Tally;
   /** Numbers of instances without calls, by cause. */
   readonly causes: Tally;
+  /** Number of overrides without an instance. */
+  readonly unusedCount: number;
   readonly absence: Absence | null;
 }
 
 export interface ServiceView extends Rows<InstanceInfo> {
   readonly summary: ServiceRow;
   readonly unusedOverrides: readonly OverrideInfo[];
-  readonly unusedCount: number;
 }
 
 export function servicesView(list: ServiceList, window: Window): Rows<ServiceRow> {
@@ -42,12 +43,11 @@ export function serviceView(service: ServiceDetails, window: Window): ServiceVie
     ...mapRows(list, (one) => ({ ...one, metadata: null })),
     total: instances.length,
     summary: summaryOf({ ...service, absence: service.absent?.[0] ?? null }),
-    unusedCount: unusedOverrides.length,
     unusedOverrides: unusedOverrides.slice(0, pageRows),
   };
 }
 
-function summaryOf({ name, available, instances, absence }: WithAbsence<ServiceInfo>): ServiceRow {
+function summaryOf({ name, available, instances, unusedOverrides, absence }: WithAbsence<ServiceInfo>): ServiceRow {
   const tally = (nameOf: (instance: InstanceInfo) => string | null | undefined): Tally => {
     const counts = new Map<string, number>();
     for (const one of instances.map(nameOf)) if (typeof one === 'string') counts.set(one, (counts.get(one) ?? 0) + 1);
@@ -60,6 +60,7 @@ function summaryOf({ name, available, instances, absence }: WithAbsence<ServiceI
     zones: tally(({ zone }) => zone),
     versions: tally(({ version }) => version),
     causes: tally(({ whyNoCalls }) => whyNoCalls?.cause),
+    unusedCount: unusedOverrides.length,
     absence,
   };
 }

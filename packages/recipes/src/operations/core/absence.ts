@@ -24,7 +24,7 @@ export interface Absence {
   readonly process: ProcessInfo | null;
   /** Set for a job that has `died`, if a process that the store cannot see has had it too, and may still run it. */
   readonly isUncertain?: true;
-  /** Revision of the last start or stop, for `ifRevision` of `forget`. */
+  /** Revision of the last write to its record, or to another key that `forget` would delete. */
   readonly revision: string;
 }
 
@@ -53,6 +53,8 @@ export interface Listed {
   readonly markIds?: readonly string[];
   /** False if it has only keys that were written by hand, and so has no process to lose. Default: true. */
   readonly isMortal?: boolean;
+  /** Revisions of the keys that are deleted when it is forgotten. Default: none. */
+  readonly revisions?: readonly bigint[];
   /** Revisions of the overrides that drain its instances. Default: none. */
   readonly drains?: readonly string[];
 }
@@ -89,15 +91,16 @@ export function absencesIn(kvs: readonly KeyValue[], listed: readonly Listed[], 
     const entry = entries.get(name);
     const standing = new Set<unknown>(entry?.drains);
     const isDrained = drains.length > 0 && drains.every((one) => standing.has(one));
+    const changedAt = [revision, ...(entry?.revisions ?? [])].sort((one, other) => Number(other - one))[0];
     if (entry?.hasProcess(revision)) unrecorded.push(name);
-    else if (isStopped || isDrained) absent.push({ name, state: 'stopped', at, process, revision: `${revision}` });
+    else if (isStopped || isDrained) absent.push({ name, state: 'stopped', at, process, revision: `${changedAt}` });
     else
       absent.push({
         name,
         state: 'died',
         at,
         process,
-        revision: `${revision}`,
+        revision: `${changedAt}`,
         ...(entry?.mayHaveProcess === true && { isUncertain: true }),
       });
   }
@@ -190,11 +193,21 @@ export async function dropRecord(
 }
 
 export interface ForgetOptions extends ChangeOptions {
-  /** Revision of the absence that you have seen. If a process has started since, it is a `conflict`. Default: any. */
+  /** Revision of the absence that you have seen. If a process has started or a key was written since, it is a `conflict`. Default: any. */
   readonly ifRevision?: RevisionLike | undefined;
 }
 
 export const forgetTable: OperationTable<ForgetOptions> = new OperationTable('forget', { ...authorshipRules, ifRevision: aRevision });
+
+/** Returns a check that throws `conflict` if one of the keys was written after the option `ifRevision`. */
+export function absenceCheck(subject: string, { ifRevision }: ForgetOptions): (keys: Snapshot['keys']) => void {
+  const seen = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision');
+  return (keys) => {
+    if (seen === undefined || [...keys.values()].every(({ modRevision }) => modRevision <= seen)) return;
+    const message = `${subject} has had a process since, or was changed, so nothing was forgotten: list it again`;
+    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  };
+}
 
 export interface Forgetting {
   readonly kind: AbsenceKind;
@@ -211,16 +224,15 @@ export async function forget(operator: Operator, forgetting: Forgetting, options
   const presence = presenceKeysOf(kind, name);
   const { subject, record, marks } = presence;
   const targets: Targets = [record, prefix(marks), prefix(processes), ...(leftovers === undefined ? [] : [prefix(leftovers)])];
-  const seen = options.ifRevision === undefined ? undefined : toRevision(options.ifRevision, 'ifRevision');
+  const assertUnchanged = absenceCheck(subject, options);
   const plan = ({ keys }: Snapshot): Writes => {
     const all = [...keys.keys()];
-    const hasProcess = all.some((key) => key.startsWith(marks) || key.startsWith(processes));
-    const hasRunAgain = seen !== undefined && (keys.get(record)?.modRevision ?? seen) !== seen;
-    if (!hasProcess && !hasRunAgain) return new Map(keys.has(record) ? all.map((key) => [key, undefined]) : []);
-    const message = hasProcess
-      ? `${subject} has a process, so nothing was forgotten: stop it first, or wait until its lease has expired`
-      : `${subject} has had a process since, so nothing was forgotten: list it again`;
-    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    if (all.some((key) => key.startsWith(marks) || key.startsWith(processes))) {
+      const message = `${subject} has a process, so nothing was forgotten: stop it first, or wait until its lease has expired`;
+      throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    }
+    assertUnchanged(keys);
+    return new Map(keys.has(record) ? all.map((key) => [key, undefined]) : []);
   };
   const changed = await recordedChange(
     operator,

@@ -127,6 +127,7 @@ function listedOf(
   return {
     name,
     hasProcess: (recordedAt) => ranAt > recordedAt || (holder !== undefined && record?.hasMark !== true),
+    revisions: [...kvs.values()].map(({ modRevision }) => modRevision),
     mayHaveProcess: record?.hasMark === false || isManualUnmarked,
   };
 }

@@ -12,7 +12,7 @@ import { presenceKeysOf } from '../../core/presence/presence.ts';
 import { commandOf, control, type RunOptions } from '../../jobs/control.ts';
 import { keysOf, nameIn, onceDoneRoot, recordRoot } from '../../jobs/layout.ts';
 import type { Command } from '../../jobs/runner.ts';
-import { type Absences, dropRecord } from '../core/absence.ts';
+import { type Absences, absenceCheck, dropRecord, type ForgetOptions, forgetTable } from '../core/absence.ts';
 import { type JobInfo, jobQuery, type OnceInfo, onceQuery } from './job-list.ts';
 
 export interface JobList extends Listing, Absences {
@@ -139,19 +139,29 @@ export class JobOperations {
    *
    * @throws ConclaveError `invalid-argument` for an unknown name, `conflict` during a run, …
    */
-  async remove(name: string, options: ChangeOptions = {}): Promise<Changed> {
-    const checked = changeTable.check(options);
+  async remove(name: string, options: ForgetOptions = {}): Promise<Changed> {
+    const checked = forgetTable.check(options);
     const validName = nameOf(name);
     const { record, queue, details, control: controls, definition, pause } = keysOf(validName);
+    const presence = presenceKeysOf('job', validName);
+    const assertUnchanged = absenceCheck(presence.subject, checked);
     const plan = async ({ keys }: Snapshot): Promise<Writes> => {
-      if (keys.size === 0) throw await this.#unknown(validName, recordRoot, checked);
-      if (![...keys.keys()].some((key) => key.startsWith(`${queue}/`))) return new Map([...keys.keys()].map((key) => [key, undefined]));
+      const own = [...keys.keys()].filter((key) => key !== presence.record);
+      if (own.length === 0) throw await this.#unknown(validName, recordRoot, checked);
+      assertUnchanged(keys);
+      if (!own.some((key) => key.startsWith(`${queue}/`))) return new Map(own.map((key) => [key, undefined]));
       const message = `the job "${validName}" is running, so nothing was removed: end the schedule in its processes first`;
       throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
     };
-    const targets = [record, prefix(`${queue}/`), prefix(details), prefix(controls)];
+    const targets = [
+      record,
+      prefix(`${queue}/`),
+      prefix(details),
+      prefix(controls),
+      ...(checked.ifRevision === undefined ? [] : [presence.record]),
+    ];
     const changed = await this.#delete(validName, { action: 'remove', targets, plan, recorded: [record, definition, pause] }, checked);
-    await dropRecord(this.#operator.client, presenceKeysOf('job', validName), checked);
+    await dropRecord(this.#operator.client, presence, checked);
     return changed;
   }
 

@@ -11,7 +11,7 @@ import { parseJson } from '../../core/json-text.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import { type Listing, type ListQuery, readableParts, readListing, watchListing } from '../../core/listings/listing.ts';
 import { filterRules, type NameFilter, Selection } from '../../core/listings/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../../core/operator.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
 import { aRevision, assertValue, type CallOptions, OptionTable, rule } from '../../core/options.ts';
 import { presenceKeysOf, presenceRootOf, warnOfRecord } from '../../core/presence/presence.ts';
 import { withoutLogin } from '../../services/address.ts';
@@ -27,7 +27,16 @@ import {
   toServiceName,
 } from '../../services/layout.ts';
 import { overrideRecordIn } from '../../services/records.ts';
-import { type Absences, absencesIn, forget, type Listed, noteDrains, withoutRecords } from '../core/absence.ts';
+import {
+  type Absences,
+  absencesIn,
+  type ForgetOptions,
+  forget,
+  forgetTable,
+  type Listed,
+  noteDrains,
+  withoutRecords,
+} from '../core/absence.ts';
 import { type OverrideInfo, placeOf, type ServiceInfo, ServiceLister } from './service-list.ts';
 
 export interface ServiceList extends Listing, Absences {
@@ -179,8 +188,8 @@ export class ServiceOperations {
    * for (const { name, state } of (await services.list()).absent ?? []) if (state === 'stopped') await services.forget(name);
    * ```
    */
-  async forget(service: string, options: ChangeOptions = {}): Promise<Changed> {
-    const checked = changeTable.check(options);
+  async forget(service: string, options: ForgetOptions = {}): Promise<Changed> {
+    const checked = forgetTable.check(options);
     const name = toServiceName(service);
     const keys = { processes: ownLayout.prefix(name), leftovers: overridesOf(name) };
     return await forget(this.#operator, { kind: 'service', name, ...keys }, checked);
@@ -332,7 +341,8 @@ function listedOf({ name, instances, unusedOverrides }: ServiceInfo): Listed[] {
   if (instances.length + unusedOverrides.length === 0) return [];
   const hasProcess = instances.some(({ own }) => own.state !== 'draining');
   const isLeased = instances.some(({ hasLease }) => hasLease);
-  return [{ name, hasProcess: () => hasProcess, isMortal: isLeased, drains: drainsIn(unusedOverrides) }];
+  const revisions = unusedOverrides.map(({ revision }) => BigInt(revision));
+  return [{ name, hasProcess: () => hasProcess, isMortal: isLeased, revisions, drains: drainsIn(unusedOverrides) }];
 }
 
 function drainsIn(overrides: readonly (OverrideInfo | null)[]): string[] {
