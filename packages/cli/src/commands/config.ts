@@ -46,7 +46,10 @@ const editOptions: Parameters = {
   ...layerOptions,
   ...waitOption,
   '--force': 'Write although the check fails or a name looks mistyped',
-  '--if-revision <revision>': { help: 'Write only if the setting was not changed after this revision', parse: parseRevision },
+  '--if-revision <revision>': {
+    help: 'Write only if the value was not changed after this revision, in this layer or another',
+    parse: parseRevision,
+  },
   ...trialOptions,
   ...reasonOption,
   ...dryRunOption,

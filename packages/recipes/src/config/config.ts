@@ -8,6 +8,7 @@ import { aFunction, anything, aRevision, assertValue, OptionTable } from '../cor
 import { selectFrom } from '../core/snapshot.ts';
 import type { StoreFollower } from './sources/store-follower.ts';
 import { authorshipOf } from './storage/authorship.ts';
+import { type Seen, seenAt } from './storage/conflicts.ts';
 import { type ConfigChange, changesBetween, type HistorySource, lastChanges } from './storage/history.ts';
 import { isAuthorKey, type Layers, namesOf, withChanges } from './storage/layout.ts';
 import { type Plan, replacing, toJson, writeSettings } from './storage/writing.ts';
@@ -30,7 +31,7 @@ export interface ConfigWriteOptions extends Authorship {
 }
 
 export interface ConfigSetOptions extends ConfigWriteOptions {
-  /** Rejects with `conflict` if the setting was changed in this layer after this revision. Default: no check. */
+  /** Rejects with `conflict` if the value was changed after this revision, also through a parent or another layer. Default: no check. */
   readonly ifRevision?: RevisionLike | undefined;
 }
 
@@ -38,6 +39,7 @@ const setTable = new OptionTable<ConfigSetOptions>('set', { layer: anything, ...
 const rollBackTable = new OptionTable<ConfigWriteOptions>('rollBack', { layer: anything, ...authorshipRules });
 
 interface Change extends Authorship {
+  readonly seen?: Seen | undefined;
   readonly layer: StoredLayer;
   readonly action: string;
   readonly plan: Plan;
@@ -197,9 +199,10 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
   async set(path: SettingPath<T>, value: unknown, options: ConfigSetOptions): Promise<bigint> {
     const { layer, ifRevision, by, reason } = setTable.check(options);
     const key = this.#init.layout.keyOf(layer, namesOf(path));
-    const plan = replacing(key, value === undefined ? undefined : toJson(value, path), ifRevision);
+    const plan = replacing(key, value === undefined ? undefined : toJson(value, path));
+    const seen = seenAt(ifRevision, [[path, value]]);
     if (value !== undefined) assertKeptAsJson(value, `the value for ${path}`);
-    return await this.#write({ plan, isExact: true, layer, action: value === undefined ? 'unset' : 'set', by, reason });
+    return await this.#write({ plan, seen, isExact: true, layer, action: value === undefined ? 'unset' : 'set', by, reason });
   }
 
   /**
@@ -284,7 +287,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
     return this.close();
   }
 
-  async #write({ plan, isExact, layer, action, by, reason }: Change): Promise<bigint> {
+  async #write({ plan, seen, isExact, layer, action, by, reason }: Change): Promise<bigint> {
     const { store, layout, follower, client, validator, runtime } = this.#init;
     const place = layout.placeOf(layer);
     /** Result if there is nothing to write. */
@@ -295,7 +298,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
       if (writes.size > 0) await this.#assertValid(now, writes, isExact);
       return writes;
     };
-    const edit = { store, client, runtime, place, action, by, reason, targets: layout.targets, plan: checkedPlan };
+    const edit = { store, client, runtime, place, action, by, reason, targets: layout.targets, seen, plan: checkedPlan };
     return await this.#writing.pass(async () => {
       const revision =
         (await writeSettings({ ...edit, own: { place: layout.placeOf('service'), paths: validator.secretPaths } })) || current;

@@ -1,21 +1,10 @@
-import { ConclaveError, isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
-import { type RevisionLike, toRevision } from '../../core/arguments.ts';
+import { isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { compareAndSwap } from '../../core/journal/compare-and-swap.ts';
 import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../../core/key-store.ts';
 import { type ChangeDescription, withAuthorship } from './authorship.ts';
-import {
-  authorKeyOf,
-  authorOf,
-  byKey,
-  isAuthorKey,
-  type LayerAddress,
-  type Layers,
-  prefixBelow,
-  type Stored,
-  subjectOf,
-  textOf,
-} from './layout.ts';
+import { assertUnchanged, type Seen } from './conflicts.ts';
+import { byKey, isAuthorKey, type LayerAddress, type Layers, prefixBelow, subjectOf, textOf } from './layout.ts';
 import { type Declaration, Secrets, secretKeyOf, secretRoot } from './secrets.ts';
 import { type TrialRecord, trialKeyOf } from './trial-record.ts';
 
@@ -39,6 +28,8 @@ export interface SettingsEdit extends ChangeDescription {
   readonly endsTrial?: TrialRecord | undefined;
   /** Keys that the journal records although they keep their value. */
   readonly rewritten?: ReadonlySet<string> | undefined;
+  /** Default: the change has no condition. */
+  readonly seen?: Seen | undefined;
   readonly plan: Plan;
 }
 
@@ -56,7 +47,10 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
   reading.catch(() => undefined);
   let isSecret = (_key: string, _value: string): boolean => true;
   const plan = async (snapshot: Snapshot): Promise<Writes> => {
-    const writes = await edit.plan({ ...snapshot, stored: byKey(snapshot.keys.values()) });
+    const stored = byKey(snapshot.keys.values());
+    if (edit.seen !== undefined)
+      await assertUnchanged(edit.seen, { place, now: stored }, (revision) => store.read(targets, { ...options, revision }));
+    const writes = await edit.plan({ ...snapshot, stored });
     const reported = await reading;
     const secrets = new Secrets([...snapshot.keys.values(), ...(reported ?? [])], declared);
     // Without the reported paths, a service knows only the secrets of its own layers.
@@ -109,12 +103,10 @@ async function reportedSecrets({ client, place }: SettingsEdit, options: Request
   return all ?? own;
 }
 
-/** Plans to write or delete a setting, and to delete those within it. The plan rejects with `conflict` after `ifRevision`. */
-export function replacing(key: string, text: string | undefined, ifRevision: RevisionLike | undefined): (now: Layers) => Writes {
-  const since = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision', 0n);
+/** Plans to write or delete a setting, and to delete those within it. */
+export function replacing(key: string, text: string | undefined): (now: Layers) => Writes {
   return ({ stored }) => {
     const within = [...stored.keys()].filter((other) => other.startsWith(`${key}.`) && !isAuthorKey(other));
-    if (since !== undefined) assertUnchanged(stored, [key, ...within], since);
     return new Map([...within.map((other) => [other, undefined] as const), [key, text]]);
   };
 }
@@ -128,18 +120,4 @@ export function toJson(value: unknown, path: string): string {
   }
   if (text === undefined) throw invalidArgument(`the value for ${path} cannot be converted to JSON: it is a ${typeof value}`);
   return text;
-}
-
-/** @throws ConclaveError `conflict` if one of the settings was changed after a revision */
-function assertUnchanged(stored: Stored, keys: readonly string[], since: bigint): void {
-  for (const key of keys) {
-    const written = stored.get(key)?.revision ?? 0n;
-    // The author key of a removed setting remains.
-    const authored = stored.get(authorKeyOf(key))?.revision ?? 0n;
-    const revision = written > authored ? written : authored;
-    if (revision <= since) continue;
-    const by = authorOf(stored, { key, revision });
-    const message = `${key} was changed at revision ${revision}${by === undefined ? '' : ` by ${by}`}, after ${since}: nothing was written`;
-    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { revision, by } });
-  }
 }

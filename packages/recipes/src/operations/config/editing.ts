@@ -2,6 +2,7 @@ import { ConclaveError, type KeyValue, type Namespace, prefix, type RequestOptio
 import { nearest } from '@conclave/sdk/internal';
 import { reportPrefixes, reportsIn } from '../../config/reports/report.ts';
 import { changesOf } from '../../config/storage/changes.ts';
+import { assertUnchanged, type Seen } from '../../config/storage/conflicts.ts';
 import {
   isAuthorKey,
   type LayerAddress,
@@ -11,6 +12,7 @@ import {
   placeOf,
   prefixBelow,
   prefixesAround,
+  type Stored,
   subjectOf,
   textOf,
 } from '../../config/storage/layout.ts';
@@ -19,7 +21,6 @@ import { concerns, trialIn } from '../../config/storage/trial-record.ts';
 import { type Plan, replacing, type SettingsEdit, toJson, writeSettings } from '../../config/storage/writing.ts';
 import { unknownName } from '../../config/validation/json-schema.ts';
 import { areRelated, depthMax, isTooDeep, partsOf, setsPath } from '../../config/values/setting.ts';
-import type { RevisionLike } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { type ChangeSource, undoWrites } from '../../core/journal/history.ts';
 import type { Authorship } from '../../core/journal/journal.ts';
@@ -31,7 +32,7 @@ import { StoredLayers } from './stored-layers.ts';
 import { toPlace } from './target.ts';
 
 /** Change by the operations. */
-export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'endsTrial' | 'rewritten'> {
+export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'seen' | 'endsTrial' | 'rewritten'> {
   readonly place: LayerAddress;
   readonly action: string;
   readonly undoes?: bigint | undefined;
@@ -47,7 +48,6 @@ export interface SettingEdit {
   /** Undefined removes the setting. */
   readonly value: unknown;
   readonly isText: boolean;
-  readonly ifRevision: RevisionLike | undefined;
   /** Set to accept a path that looks misspelt. */
   readonly force?: boolean | undefined;
 }
@@ -55,12 +55,12 @@ export interface SettingEdit {
 /** Plans to set or remove one setting. Rejects at once what no service could read. */
 export function planOf(
   place: LayerAddress,
-  { path, value, isText, ifRevision, force }: SettingEdit,
+  { path, value, isText, force }: SettingEdit,
 ): (now: Layers, reports: readonly KeyValue[]) => Writes {
   const layout = new Layout(place.names);
   const key = layout.keyOf(place.layer, namesOf(path));
   if (value === undefined) {
-    const plan = replacing(key, undefined, ifRevision);
+    const plan = replacing(key, undefined);
     return (now, reports) => {
       const writes = plan(now);
       if ([...writes.keys()].some((one) => now.stored.has(one))) return writes;
@@ -78,7 +78,7 @@ export function planOf(
   if (setting?.fault !== undefined) throw invalidArgument(`${path}: ${setting.fault}`);
   if (isTooDeep(setting?.value, depthMax - namesOf(path).length))
     throw invalidArgument(`the value for ${path} has more than ${depthMax} levels`);
-  return replacing(key, text, ifRevision);
+  return replacing(key, text);
 }
 
 /** Rejects the removal of a setting that has no key, if it is a part of another one. */
@@ -111,6 +111,17 @@ function assertSpelling({ stored }: Layers, reports: readonly KeyValue[], place:
     throw unknownNameError(`${subjectOf(place)} has no setting ${textOf(path)}: did you mean ${JSON.stringify(meant)}?`, {
       suggestion: meant,
     });
+}
+
+/** Obeys `ifRevision` for a change that is not written yet. @throws ConclaveError `conflict`, … */
+export async function assertAsSeen(
+  client: Namespace,
+  { seen, place, stored }: { readonly seen: Seen | undefined; readonly place: LayerAddress; readonly stored: Stored },
+  { deadlineMs, signal }: RequestOptions,
+): Promise<void> {
+  if (seen === undefined) return;
+  const { targets } = await readableParts(client, prefixesAround(place), { deadlineMs, signal });
+  await assertUnchanged(seen, { place, now: stored }, (revision) => etcdStore(client).read(targets, { revision, deadlineMs, signal }));
 }
 
 /** Writes a change if the reported schemas accept it. @throws ConclaveError `invalid-value`, … */

@@ -1,6 +1,7 @@
 import { ConclaveError, type Feed, type KeyValue, type RequestOptions } from '@conclave/sdk';
 import { waitUntil, withCaller } from '@conclave/sdk/internal';
 import { reportPrefixes } from '../../config/reports/report.ts';
+import { seenAt } from '../../config/storage/conflicts.ts';
 import { byKey, Layout, locate, namesOf, prefixBelow, prefixesAround, subjectOf } from '../../config/storage/layout.ts';
 import { secretsAmong } from '../../config/storage/secrets.ts';
 import type { StoredLayer } from '../../config/values/setting.ts';
@@ -22,7 +23,7 @@ import { type Changed, type ChangeOptions, OperationTable, type Operator, readTa
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule, shared } from '../../core/options.ts';
 import type { SettingsCheck } from './change-check.ts';
 import { previewChange } from './change-preview.ts';
-import { planOf, settingChanges, writeChecked } from './editing.ts';
+import { assertAsSeen, planOf, settingChanges, writeChecked } from './editing.ts';
 import { fileRules, planImport, type SettingsFileOptions, type SettingsImport } from './import-plan.ts';
 import { lostProcesses } from './import-reach.ts';
 import { awaitVerdict } from './import-verdict.ts';
@@ -55,12 +56,12 @@ export interface SettingCheckOptions extends CallOptions {
   readonly secret?: boolean | undefined;
   /** Takes the value as the text that a person has typed, such as `500` or `yes`, whose meaning the schema decides. Default: false. */
   readonly isText?: boolean | undefined;
-  /** Rejects with `conflict` if the setting was changed in this layer after this revision. Default: no check. */
+  /** Rejects with `conflict` if the value was changed after this revision, also through a parent or another layer. Default: no check. */
   readonly ifRevision?: RevisionLike | undefined;
 }
 
 export interface SettingUnsetOptions extends ChangeOptions {
-  /** Rejects with `conflict` if the setting was changed in this layer after this revision. Default: no check. */
+  /** Rejects with `conflict` if the value was changed after this revision, also through a parent or another layer. Default: no check. */
   readonly ifRevision?: RevisionLike | undefined;
   /** Writes although the check fails or a name looks misspelt, for example for a version that does not run yet. Default: false. */
   readonly force?: boolean | undefined;
@@ -231,10 +232,12 @@ export class ConfigOperations {
     const { client } = this.#operator;
     const { isText = false, ifRevision } = checked;
     const place = toPlace(target);
-    const plan = planOf(place, { path, value, isText, ifRevision });
+    const plan = planOf(place, { path, value, isText });
+    const seen = seenAt(ifRevision, [[path, value]]);
     assertKeptAsJson(value, `the value for ${path}`);
     const build = async (kvs: readonly KeyValue[], problems: Problem[]) => {
       const stored = byKey(kvs.filter(({ key }) => locate(key) !== undefined));
+      await assertAsSeen(client, { seen, place, stored }, checked);
       const writes = plan({ revision: 0n, stored }, kvs);
       const proposal = { runtime: client.runtime, place, stored, writes, reports: kvs, isExact: !isText, allowsNew: false };
       const check = await checkKeepingSecrets(client, proposal, { problems, options: checked });
@@ -404,12 +407,13 @@ export class ConfigOperations {
     const { client, by } = this.#operator;
     const { isText = false, ifRevision, force } = options;
     const place = toPlace(target);
-    const plan = planOf(place, { path, value, isText, ifRevision, force });
+    const plan = planOf(place, { path, value, isText, force });
     assertKeptAsJson(value, `the value for ${path}`);
     const secret = options.secret === true ? [namesOf(path)] : [];
     const edit = {
       place,
       plan,
+      seen: seenAt(ifRevision, [[path, value]]),
       force,
       secret,
       action: value === undefined ? 'unset' : 'set',

@@ -1,6 +1,7 @@
 import { ConclaveError, del, isConclaveError, type KeyValue, key, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { randomId } from '@conclave/sdk/internal';
 import { reportPrefixes } from '../../config/reports/report.ts';
+import { seenAt } from '../../config/storage/conflicts.ts';
 import {
   isAuthorKey,
   type LayerAddress,
@@ -23,14 +24,14 @@ import type { Writes } from '../../core/key-store.ts';
 import { type Listing, readListing } from '../../core/listings/listing.ts';
 import { defaultSoakMs, type Stage, type StageOptions, toStages } from '../core/stages.ts';
 import { checkChange } from './change-check.ts';
-import { planOf, refusalOf } from './editing.ts';
+import { assertAsSeen, planOf, refusalOf } from './editing.ts';
 import { checkKeepingSecrets } from './lost-secrets.ts';
 import { layersIn, TrialFleet, type TrialProcess } from './trial-info.ts';
 
 export interface TrialOptions extends StageOptions {
   /** Takes the values as the text that a person has typed, such as `500` or `yes`, whose meaning the schema decides. Default: false. */
   readonly isText?: boolean | undefined;
-  /** Rejects with `conflict` if one of the settings was changed in this layer after this revision. Default: no check. */
+  /** Rejects with `conflict` if one of the values was changed after this revision, as for `config.set`. Default: no check. */
   readonly ifRevision?: RevisionLike | undefined;
   /** Begins although the reported schema refuses a value, or a path looks misspelt. Default: false. */
   readonly force?: boolean | undefined;
@@ -82,7 +83,8 @@ export async function prepareTrial(
   const stages = toStages(options.stages);
   const isImport = 'writes' in change;
   const entries = isImport ? importedEntries(change.writes) : entriesOf(change.settings);
-  const plans = isImport ? [change.writesFor] : entries.map(([path, value]) => planOf(place, { path, value, isText, ifRevision, force }));
+  const plans = isImport ? [change.writesFor] : entries.map(([path, value]) => planOf(place, { path, value, isText, force }));
+  const seen = isImport ? undefined : seenAt(ifRevision, entries);
   const texts = entries.map(([path, value]) => (value === undefined ? undefined : isText ? (value as string) : toJson(value, path)));
   if (Buffer.byteLength(texts.join('')) > textBytesMax)
     throw invalidArgument(`the values of a trial can have ${textBytesMax / 1_024} KiB together: set larger ones without stages`);
@@ -94,6 +96,8 @@ export async function prepareTrial(
   await assertPermitted(client, place, { denied: problems.map((problem) => problem.key), options });
   const stored = layersIn(kvs);
   if (stored.has(trialKeyOf(names))) throw trialRuns(names, trialIn(stored, names));
+  // A later change supersedes the trial, whose record has this revision.
+  await assertAsSeen(client, { seen, place, stored }, options);
 
   const secrets = new Secrets(kvs);
   const edits = entries.map(([path], at): TrialEdit => {

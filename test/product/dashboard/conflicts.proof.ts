@@ -1,0 +1,55 @@
+// An action applies to the state that its dialog showed, and the dialog tells its whole effect.
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import type { Locator, Page } from 'playwright-core';
+import { afterAll, afterEach, expect, test } from 'vitest';
+import { launchBrowser, openTab, serveDashboard, show } from './browser.ts';
+
+const browser = await launchBrowser();
+const server = await startServer();
+const client = await connect({ endpoints: 'memory', transport: server.transport, identity: { application: 'cart' }, log: false });
+const ops = operations(client, { by: 'grace' });
+const served = await serveDashboard(client);
+const { page, faults } = await openTab(browser, served.link);
+const dialog = page.getByRole('dialog');
+
+afterEach(() => expect(faults.splice(0).filter((fault) => !fault.includes('status of 409'))).toEqual([]));
+afterAll(async () => {
+  await browser.close();
+  await served[Symbol.asyncDispose]();
+  await client.close();
+  await server.close();
+});
+
+const see = (within: Page | Locator, text: string | RegExp): Promise<void> => within.getByText(text).first().waitFor();
+const button = (name: string, within: Page | Locator = page): Locator => within.getByRole('button', { name, exact: true });
+
+async function confirm(name: string): Promise<void> {
+  await button(name, dialog).click();
+  await dialog.waitFor({ state: 'detached' });
+}
+
+/** Confirms, waits for a refusal, and closes the dialog. Returns its text. */
+async function refusalOf(name: string): Promise<string> {
+  await button(name, dialog).click();
+  const text = await dialog.getByRole('alert').innerText();
+  await confirm('Cancel');
+  return text;
+}
+
+test('a save conflicts with a change of its value through a parent in another layer, and not with one of a sibling', async () => {
+  const edit = async (change: object): Promise<void> => {
+    await button('Edit db.poolSize').click();
+    await dialog.getByLabel('Value').fill('9');
+    await ops.config.set({ layer: 'shared' }, 'db', change);
+  };
+  await ops.config.set({ layer: 'shared' }, 'db', { poolSize: 5, host: 'a' });
+  await show(page, 'settings?service=cart');
+  await edit({ poolSize: 7, host: 'second' });
+  expect(await refusalOf('Save')).toMatch(/Conflict.*in shared was changed at revision \d+ by grace/);
+  await see(page.getByRole('table', { name: 'Settings' }), '"second"');
+  await edit({ poolSize: 7, host: 'third' });
+  await confirm('Save');
+  expect((await ops.config.why('cart', 'db')).value).toEqual({ poolSize: 9, host: 'third' });
+});
