@@ -53,3 +53,18 @@ test('a save conflicts with a change of its value through a parent in another la
   await confirm('Save');
   expect((await ops.config.why('cart', 'db')).value).toEqual({ poolSize: 9, host: 'third' });
 });
+
+test('on the page of an object, a row removes only its own setting, and a part of a stored object has no such button', async () => {
+  await ops.config.set({ layer: 'shared' }, 'smtp', { port: 25 });
+  await ops.config.set('mailer', 'smtp.host', 'mail');
+  await ops.config.set('mailer', 'smtp.port', 587);
+  await show(page, 'settings?service=mailer&path=smtp');
+  await button('Remove smtp.port from the layer service').click();
+  await see(dialog, 'The next layer is “shared”');
+  expect(await dialog.locator('del, ins').allInnerTexts()).toEqual(['587', '25']);
+  await confirm('Remove');
+  expect((await ops.config.why('mailer', 'smtp')).value).toEqual({ host: 'mail', port: 25 });
+  await show(page, 'settings?service=mailer&path=smtp.port');
+  await see(page, 'set as smtp');
+  expect(await page.getByRole('button', { name: /^Remove/ }).count()).toBe(0);
+});

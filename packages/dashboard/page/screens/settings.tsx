@@ -313,6 +313,11 @@ function Why({ target, path }: { target: Target; path: string }) {
                       <>
                         <Origin origin={origin} /> {at === 0 ? <Badge tone="good">wins</Badge> : <Muted>overridden</Muted>}
                         {origin.revision === null && origin.key && <Detail>{origin.key}</Detail>}
+                        {(pathOf(origin) ?? path) !== path && (
+                          <Detail>
+                            set as <a href={linkWith({ path: pathOf(origin) })}>{pathOf(origin)}</a>
+                          </Detail>
+                        )}
                       </>
                     ),
                   },
@@ -321,18 +326,17 @@ function Why({ target, path }: { target: Target; path: string }) {
                   {
                     title: 'Actions',
                     kind: 'actions',
-                    cell: (origin, at) => {
+                    cell: (origin) => {
                       const layer = layers.find((one) => one === origin.layer);
+                      const own = pathOf(origin) ?? path;
+                      // A part of a stored object has no key that could be removed.
+                      if (layer === undefined || path.startsWith(`${own}.`)) return null;
+                      const seen = { origins, revision, trial };
                       const dialog = () => (
-                        <Unset
-                          target={{ ...target, layer: layer as StoredLayer }}
-                          path={path}
-                          ifRevision={revision}
-                          origin={origin}
-                          next={origins[at + 1]}
-                        />
+                        <Unset shown={target} layer={layer} path={own} origin={origin} seen={seen} isPart={own !== path} />
                       );
-                      return layer && <Action label="Remove" about={`from the layer ${layer}`} kind="danger" dialog={dialog} />;
+                      const about = `${own === path ? '' : `${own} `}from the layer ${layer}`;
+                      return <Action label="Remove" about={about} kind="danger" dialog={dialog} />;
                     },
                   },
                 ]}
@@ -379,6 +383,11 @@ function useHistory(target: Target | undefined, path?: string): Answer<View<'set
   const { value } = answer;
   if (value === undefined || path === undefined) return answer;
   return { ...answer, value: { ...value, changes: value.changes.filter(({ edits }) => edits.some(({ name }) => areRelated(name, path))) } };
+}
+
+/** Returns the path that a value is stored under, which may be a parent or a child of the shown one. */
+function pathOf({ key, revision }: SettingOrigin): string | undefined {
+  return revision === null ? undefined : key?.split('/').at(-1);
 }
 
 function areRelated(path: string, other: string): boolean {
@@ -642,8 +651,23 @@ function Check({ check: { isValid, isChecked, whyUnchecked, issues } }: { check:
   );
 }
 
-function Unset(props: { target: Target; path: string; ifRevision: string; origin: SettingOrigin; next: SettingOrigin | undefined }) {
-  const { target, path, ifRevision, origin, next } = props;
+interface UnsetProps {
+  readonly shown: Target;
+  readonly layer: StoredLayer;
+  readonly path: string;
+  readonly origin: SettingOrigin;
+  readonly seen: Pick<View<'why'>, 'origins' | 'revision' | 'trial'>;
+  /** Set if the page shows an object that contains the path. */
+  readonly isPart: boolean;
+}
+
+function Unset({ shown: page, layer, path, origin: row, seen: { revision: ifRevision, trial, ...seen }, isPart }: UnsetProps) {
+  const target = { ...page, layer };
+  const part = useFeed('why', isPart ? { target: page, path } : undefined).value;
+  const origins = (isPart ? part : seen)?.origins ?? [];
+  const at = origins.findIndex(({ key }) => key === row.key);
+  const origin = origins[at];
+  const next = origins[at + 1];
   const check = useCheck({ target, path }, verdictOn);
   const shown = (one: SettingOrigin | undefined): string | null =>
     one === undefined ? null : one.hidden === null ? textOf(one.value) : `(${one.hidden}, from ${layerNames[one.layer]})`;
@@ -653,13 +677,17 @@ function Unset(props: { target: Target; path: string; ifRevision: string; origin
       verb="Remove"
       done={`${path} was removed.`}
       isDangerous
-      isBlocked={check?.isValid === false}
+      isBlocked={check === undefined || !check.isValid}
       run={(reason) => call('settings.unset', { target, path, ifRevision, reason })}
     >
       <p>
-        This removes it from “{titleOf(target)}”. {next ? `The next layer is “${layerNames[next.layer]}”.` : 'No lower layer sets it.'}
+        This removes it from “{titleOf(target)}”.{' '}
+        {origin && (next ? `The next layer is “${layerNames[next.layer]}”.` : 'No lower layer sets it.')}
       </p>
-      <Diff old={shown(origin)} value={shown(next)} />
+      {origin && <Diff old={shown(origin)} value={shown(next)} />}
+      {trial?.settings.some((one) => areRelated(one.path, path)) && (
+        <Notice tone="warning">A trial of this setting is running. Removing ends it.</Notice>
+      )}
       {check && <Effects path={path} check={check} />}
       <div role="status">{check && <Check check={check} />}</div>
     </Dialog>
