@@ -11,12 +11,13 @@ import type {
 } from '@conclave/recipes/operations';
 import { isConclaveError, type Key } from '@conclave/sdk';
 import { badRequest, Refusal, refusalOf } from './refusal.ts';
+import type { Lasting } from './user-context.ts';
 import { planView } from './views/trials.ts';
 
 /** Request of the page that has one answer. The operations validate its arguments. */
 interface Call<Arguments, Result> {
   readonly need: 'read' | 'write';
-  /** Set if its work goes on after the answer. It then gets a signal that aborts when the dashboard closes. */
+  /** Set if its work goes on after the answer. It then resolves with a `Lasting`, and gets the signal of `UserContext.keep`. */
   readonly isLasting?: boolean;
   /** A change gets its author and reason, and a read the signal of its request. */
   run(ops: Required<Operations>, given: Arguments, options: ChangeOptions): Promise<Result>;
@@ -88,7 +89,7 @@ export type Calls = typeof calls;
 
 const read = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<Arguments, Result> => ({ need: 'read', run });
 const write = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<Arguments, Result> => ({ need: 'write', run });
-const lasting = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<Arguments, Result> => ({ ...write(run), isLasting: true });
+const lasting = <Arguments, Result>(run: Call<Arguments, Lasting<Result>>['run']) => ({ ...write(run), isLasting: true });
 
 /** All calls, by the name that a screen passes to `call`. */
 export const calls = {
@@ -160,7 +161,8 @@ export const calls = {
   }),
   'trials.start': lasting(async (ops, given: NewTrial, by) => {
     const [settings, options] = trialOf(given);
-    return { id: (await ops.trials.start(given.target, settings, { ...options, ...by })).state.id };
+    const trial = await ops.trials.start(given.target, settings, { ...options, ...by });
+    return { result: { id: trial.state.id }, ended: trial.result };
   }),
   'trials.promote': write((ops, { target, id }: SeenTrial, by) => ops.trials.promote(target, { id: `${id}`, ...by })),
   'trials.abort': write((ops, { target, id }: SeenTrial, by) => ops.trials.abort(target, { id: `${id}`, ...by })),

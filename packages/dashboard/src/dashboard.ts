@@ -127,7 +127,8 @@ function handlerOf<Context>(client: Client, options: DashboardOptions<Context>, 
     }
     const route = routes.get(name);
     const { login, ...session } = await access.admit(request, context, { need: route?.need ?? 'read', isScrape: name === 'metrics' });
-    const { ops, hub, sampler, closed } = login?.account.userContext ?? ownUserContext;
+    const userContext = login?.account.userContext ?? ownUserContext;
+    const { ops, hub, sampler } = userContext;
     if (hub.isClosed) throw new Refusal(503, 'closed', 'the dashboard was closed');
     // Anybody may load the form of the login, which must not make the process read the store.
     if (logins === undefined || login !== undefined || name === 'metrics') sampler.start(() => hub.untilLoaded());
@@ -140,7 +141,7 @@ function handlerOf<Context>(client: Client, options: DashboardOptions<Context>, 
       ops,
       hub,
       sampler,
-      closed,
+      keep: (begin) => userContext.keep(begin),
       ended: login?.ended,
       hasLogin: logins !== undefined,
       tokenInLink: access.tokenInLink(request),

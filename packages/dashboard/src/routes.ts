@@ -10,6 +10,7 @@ import { badRequest, Refusal } from './refusal.ts';
 import { metricsOf } from './sampling/metrics.ts';
 import type { Sampler } from './sampling/sampler.ts';
 import type { StoreLabelOptions } from './store-label.ts';
+import type { Lasting, UserContext } from './user-context.ts';
 
 interface Exchange {
   readonly request: Request;
@@ -17,8 +18,7 @@ interface Exchange {
   readonly ops: Required<Operations>;
   readonly hub: Hub;
   readonly sampler: Sampler;
-  /** Aborts when the dashboard closes. */
-  readonly closed: AbortSignal;
+  readonly keep: UserContext['keep'];
   /** Aborts when the session of a person who has logged in ends. */
   readonly ended: AbortSignal | undefined;
   readonly hasLogin: boolean;
@@ -56,14 +56,15 @@ export const routes: ReadonlyMap<string, Route> = new Map<string, Route>([
     {
       method: 'POST',
       need,
-      answer: async ({ request, session, ops, closed, ended }) => {
+      answer: async ({ request, session, ops, keep, ended }) => {
         const body = await bodyOf(request, { ended });
         const options = {
           by: session.name,
           reason: (body['reason'] as string | undefined) || undefined,
-          ...(isLasting && { signal: closed }),
         };
-        const result = await run(ops, body as never, need === 'read' ? { signal: request.signal } : options);
+        const result = isLasting
+          ? await keep((signal) => run(ops, body as never, { ...options, signal }) as Promise<Lasting<unknown>>)
+          : await run(ops, body as never, need === 'read' ? { signal: request.signal } : options);
         return Response.json({ result: name.endsWith('.reveal') ? result : withoutSecrets(result) });
       },
     },

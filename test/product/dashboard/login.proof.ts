@@ -1,9 +1,12 @@
 // Two people with different rights use `conclave ui --login` at once, on a store with the certificates and the secret of `conclave serve`.
+import { config } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { newSecret, Secret } from '@conclave/server/internal/secret';
 import type { Page } from 'playwright-core';
 import { afterAll, expect, test } from 'vitest';
+import { z } from 'zod';
 import { memberCertificates } from '../../../packages/server/src/serve/credentials/certificates.ts';
 import { CertificateFiles } from '../../network/tls/certificate-files.ts';
 import { inProcess } from '../cli/conclave.ts';
@@ -27,6 +30,12 @@ afterAll(async () => {
   await server.close();
 });
 
+for (const name of ['root', secret.user]) {
+  await root.users.add(name, { password: secret.password });
+  await root.users.grantRole(name, 'root');
+}
+await root.auth.enable();
+
 async function conclave(line: string): Promise<string> {
   const { code, stdout, stderr } = await inProcess([...line.split(' '), ...store]).ended;
   expect(code, stderr).toBe(0);
@@ -40,11 +49,6 @@ async function logIn(page: Page, name: string, password: string): Promise<void> 
 }
 
 test('two people see and change only what each may, and removing one ends that session', async () => {
-  for (const name of ['root', secret.user]) {
-    await root.users.add(name, { password: secret.password });
-    await root.users.grantRole(name, 'root');
-  }
-  await root.auth.enable();
   const adasPassword = new URL(await conclave('access add ada --operator')).password;
   // The narrower role of docs/guides/dashboard.md.
   await conclave('roles add blog');
@@ -96,4 +100,35 @@ test('two people see and change only what each may, and removing one ends that s
     expect(await page.content()).not.toContain('new-checkout');
   }
   expect(ada.faults).toEqual([]);
+});
+
+test('a trial goes on after a logout, and ends when its user is removed', async () => {
+  const password = new URL(await conclave('access add eve --operator')).password;
+  await using settings = await config(root, 'cart', { schema: z.object({ limit: z.number().default(10) }), report: true });
+  const patience = { timeout: 60_000 };
+  await expect.poll(() => settings.state.isReported, patience).toBe(true);
+  await using ui = await startCommand('ui', '--login', ...store);
+  await using eve = await openTab(browser, `${ui.dashboard}#/settings?service=cart`);
+  const tryAndLogOut = async (limit: number, soakMs: number): Promise<void> => {
+    await logIn(eve.page, 'eve', password);
+    await eve.page.getByRole('button', { name: 'Log out' }).waitFor();
+    const trial = { target: { service: 'cart' }, path: 'limit', text: `${limit}`, stages: ['100%'], soakMs };
+    const start = `fetch('?route=trials.start', {
+      method: 'POST',
+      headers: { 'content-type': 'application/json', 'x-conclave-session': localStorage['conclave-session:/'] },
+      body: ${JSON.stringify(JSON.stringify(trial))},
+    }).then(({ status }) => status)`;
+    expect(await eve.page.evaluate(start)).toBe(200);
+    await eve.page.getByRole('button', { name: 'Log out' }).click();
+    await eve.page.getByLabel('Password').waitFor();
+  };
+  await tryAndLogOut(20, 3_000);
+  const lastChange = async () => (await operations(root).config.history('cart')).changes[0];
+  await expect.poll(lastChange, patience).toBeDefined();
+  expect(await lastChange()).toMatchObject({ action: 'set', by: 'eve' });
+
+  await tryAndLogOut(30, 3_600_000);
+  await expect.poll(() => settings.value.limit, patience).toBe(30);
+  await conclave('users remove eve --yes');
+  await expect.poll(() => settings.value.limit, patience).toBe(20);
 });

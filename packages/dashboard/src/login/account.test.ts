@@ -53,8 +53,8 @@ test('an account drops all that it has read when its permissions change', async 
   expect(account.userContext).toBe(userContext);
   await store.run(() => root.users.revokeRole('ada', 'ada'));
   await store.advance(60_000);
-  expect(userContext.closed.aborted).toBe(true);
-  expect(account.userContext.closed.aborted).toBe(false);
+  expect(userContext.hub.isClosed).toBe(true);
+  expect(account.userContext.hub.isClosed).toBe(false);
   expect(account.mayWrite).toBe(false);
 });
 
@@ -63,4 +63,35 @@ test('an account outlasts an outage of the store', async () => {
   store.crash(1);
   await store.advance(120_000);
   expect(seen.isRefused).toBe(false);
+});
+
+test.each<[string, (opened: Awaited<ReturnType<typeof open>>) => unknown]>([
+  ['the removal of its user', ({ store, root }) => store.run(() => root.users.delete('ada'))],
+  ['the end of the dashboard', ({ account }) => account.close()],
+])('lasting work outlasts new permissions and the last session, until %s', async (_, end) => {
+  const opened = await open();
+  const { store, root, account } = opened;
+  const { userContext } = account;
+  const signal = await userContext.keep(async (result) => ({ result, ended: new Promise(() => undefined) }));
+  await store.run(() => root.roles.grantPermission('ada', { type: 'read', target: prefix('more/') }));
+  await store.advance(60_000);
+  expect(account.userContext).not.toBe(userContext);
+  account.retire();
+  await store.advance(60_000);
+  await store.run(() => userContext.ops.keys.put('still', 'works'));
+  expect(signal.aborted).toBe(false);
+  await end(opened);
+  await store.advance(60_000);
+  expect(signal.aborted).toBe(true);
+});
+
+test('a retired account closes its client when its lasting work ends', async () => {
+  const { store, account } = await open();
+  const { userContext } = account;
+  let end = (): void => undefined;
+  await userContext.keep(async () => ({ result: null, ended: new Promise<void>((resolve) => (end = resolve)) }));
+  account.retire();
+  end();
+  await store.advance(10_000);
+  await expect(store.run(() => userContext.ops.keys.put('too', 'late'))).rejects.toMatchObject({ code: 'client-closed' });
 });

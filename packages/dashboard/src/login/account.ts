@@ -23,6 +23,8 @@ interface AccountOptions {
   readonly namespace: string | undefined;
   /** Called when the store no longer accepts the login. */
   onRefused(): void;
+  /** Called once it is retired, and has no trial left. */
+  onEnded?(): void;
 }
 
 /** Pause between two checks of a login. With the time that a check may take, it stays below a minute. */
@@ -34,9 +36,11 @@ export class Account {
   readonly #options: AccountOptions;
   #verified: Verified;
   #userContext: UserContext;
+  /** Earlier contexts whose trials still run. */
+  readonly #retired = new Set<UserContext>();
   #timer: { cancel(): void } | undefined;
   #isChecking = false;
-  #isClosed = false;
+  #isRetired = false;
 
   constructor(verified: Verified, options: AccountOptions) {
     this.#options = options;
@@ -55,19 +59,30 @@ export class Account {
 
   /** Switches to a newer login's client if the permissions have changed, because etcd does not check open watches again. */
   renew(verified: Verified): void {
-    if (this.#isClosed || verified.rights === this.#verified.rights) {
+    if (this.#isRetired || verified.rights === this.#verified.rights) {
       void verified.client.close();
       return;
     }
-    this.#release();
+    void this.#release();
     this.#verified = verified;
     this.#userContext = this.#open();
   }
 
+  /** Drops all that it has read. Its trials go on, and so do the checks of its login. */
+  retire(): void {
+    if (this.#isRetired) return;
+    this.#isRetired = true;
+    void this.#release();
+  }
+
+  /** Also aborts its trials. */
   close(): void {
-    this.#isClosed = true;
-    this.#timer?.cancel();
-    this.#release();
+    this.retire();
+    for (const userContext of this.#retired) userContext.close();
+  }
+
+  get #hasEnded(): boolean {
+    return this.#isRetired && this.#retired.size === 0;
   }
 
   #open(): UserContext {
@@ -79,23 +94,29 @@ export class Account {
     return new UserContext(client, this.#options.namespace);
   }
 
-  #release(): void {
+  async #release(): Promise<void> {
     const { client } = this.#verified;
-    this.#userContext.close();
+    const userContext = this.#userContext;
+    this.#retired.add(userContext);
+    await userContext.retire();
+    userContext.close();
+    this.#retired.delete(userContext);
+    if (this.#hasEnded) {
+      this.#timer?.cancel();
+      this.#options.onEnded?.();
+    }
     // An aborted trial records its end. If the drain fails, the trial ends with its lease.
-    void client
-      .drain({ timeoutMs: drainMs })
-      .catch(() => undefined)
-      .then(() => client.close());
+    await client.drain({ timeoutMs: drainMs }).catch(() => undefined);
+    await client.close();
   }
 
   #checkLater(): void {
-    if (!this.#isClosed) this.#timer = this.#verified.client.runtime.timer(checkMs, () => void this.#check(), { background: true });
+    if (!this.#hasEnded) this.#timer = this.#verified.client.runtime.timer(checkMs, () => void this.#check(), { background: true });
   }
 
   /** Logs in again, because a token may outlast its password. */
   async #check(): Promise<void> {
-    if (this.#isChecking || this.#isClosed) return;
+    if (this.#isChecking || this.#hasEnded) return;
     this.#isChecking = true;
     this.#timer?.cancel();
     try {
@@ -103,7 +124,10 @@ export class Account {
     } catch (error) {
       // A store that is away cannot judge a login, and people need the page most during an outage, which it shows.
       const isOff = isConclaveError(error, 'authentication-not-enabled');
-      if (!this.#isClosed && (isOff || isWrongLogin(error))) this.#options.onRefused();
+      if (isOff || isWrongLogin(error)) {
+        this.#options.onRefused();
+        this.close();
+      }
     }
     this.#isChecking = false;
     this.#checkLater();

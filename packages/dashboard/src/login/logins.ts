@@ -29,6 +29,8 @@ export class Logins {
   readonly #sessions = new Map<string, Login>();
   /** By the digest of name and password, so that a session never uses a client that another password has opened. */
   readonly #accounts = new Map<string, Account>();
+  /** Accounts without a session whose trials still run. */
+  readonly #retired = new Set<Account>();
   #isClosed = false;
 
   constructor(runtime: Client['runtime'], connectAs: ConnectAs, namespace: string | undefined) {
@@ -66,6 +68,7 @@ export class Logins {
   close(): void {
     this.#isClosed = true;
     for (const login of this.#sessions.values()) login.end();
+    for (const account of this.#retired) account.close();
   }
 
   #begin(credentials: PasswordCredentials, verified: Verified): string {
@@ -74,9 +77,11 @@ export class Logins {
     const onRefused = (): void => {
       for (const login of sessionsOfAccount()) login.end();
     };
+    const onEnded = (): void => void this.#retired.delete(account);
     const known = this.#accounts.get(accountId);
     known?.renew(verified);
-    const account = known ?? new Account(verified, { credentials, connectAs: this.#connectAs, namespace: this.#namespace, onRefused });
+    const account: Account =
+      known ?? new Account(verified, { credentials, connectAs: this.#connectAs, namespace: this.#namespace, onRefused, onEnded });
     this.#accounts.set(accountId, account);
 
     // A runtime's random numbers may be seeded.
@@ -89,7 +94,8 @@ export class Logins {
       life.abort();
       if (sessionsOfAccount().length > 0) return;
       this.#accounts.delete(accountId);
-      account.close();
+      this.#retired.add(account);
+      account.retire();
     };
     const expiry = this.#runtime.timer(sessionMs, end, { background: true });
     this.#sessions.set(digestOf(secret), { name: credentials.username, account, ended: life.signal, end });
