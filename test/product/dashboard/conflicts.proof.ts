@@ -1,4 +1,5 @@
 // An action applies to the state that its dialog showed, and the dialog tells its whole effect.
+import { schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
@@ -67,4 +68,15 @@ test('on the page of an object, a row removes only its own setting, and a part o
   await show(page, 'settings?service=mailer&path=smtp.port');
   await see(page, 'set as smtp');
   expect(await page.getByRole('button', { name: /^Remove/ }).count()).toBe(0);
+});
+
+test('a request for a run can be undone only until the run starts', async () => {
+  const open = () => schedule(client, 'nightly', '0 3 1 1 *', () => undefined);
+  await (await open()).close();
+  await ops.jobs.run('nightly');
+  await show(page, 'changes');
+  await button('Undo run of nightly').waitFor();
+  await using _job = await open();
+  await button('Undo run of nightly').waitFor({ state: 'detached' });
+  expect((await ops.changes.list({ kind: 'job' })).changes).toMatchObject([{ action: 'run', canUndo: false }]);
 });

@@ -61,7 +61,7 @@ export interface Change {
   /** Id of the trial that has ended with this entry. Missing for other changes. */
   readonly trial?: string;
   readonly edits: readonly ChangeEdit[];
-  /** False if its kind cannot be undone, or a later change in the same list stands in the way. */
+  /** False if its kind cannot be undone, a requested run has started, or a later change in the same list stands in the way. */
   readonly canUndo?: boolean;
 }
 
@@ -171,7 +171,7 @@ export async function readHistory(
       query.recordedOnly === true ? [] : await otherChanges(client, sources, { targets: keys.targets, after: floor, upTo }, within);
     const all = [...dated, ...others.filter((change) => !recorded.has(change.revision) && keep(change))];
     all.sort((one, other) => Number(BigInt(other.revision) - BigInt(one.revision)));
-    const changes = described(sources, await masked(client, sources, all.slice(0, limit), within));
+    const changes = await presented(client, sources, all.slice(0, limit), within);
     return { changes, hasMore: all.length > limit, revision: `${revision}`, isSynced: true, problems };
   } catch (error) {
     throw withCaller(error);
@@ -202,7 +202,7 @@ export function followHistory(client: Namespace, query: HistoryQuery): Feed<Chan
       for (const problem of added.problems) problems.set(problem.key, problem);
       last = {
         ...added,
-        changes: described(sources, await masked(client, sources, changes.slice(0, limit), { signal })),
+        changes: await presented(client, sources, changes.slice(0, limit), { signal }),
         hasMore: changes.length > limit || added.hasMore || last?.hasMore === true,
         problems: [...problems.values()],
       };
@@ -279,6 +279,33 @@ function obstacleTo({ revision, subject, edits }: Change, changes: readonly Chan
     else if (later.edits.some((one) => edits.some(({ key }) => overlaps(key, one.key)))) return later;
   }
   return undefined;
+}
+
+/** Hides the secrets of changes, and describes them. A change whose key the recipe has consumed cannot be undone. */
+async function presented(
+  client: Namespace,
+  sources: readonly ChangeSource[],
+  given: readonly Change[],
+  options: RequestOptions,
+): Promise<Change[]> {
+  const changes = described(sources, await masked(client, sources, given, options));
+  const consumable = ({ kind, edits, canUndo }: Change): string[] => {
+    const source = canUndo ? sources.find((one) => one.kind === kind) : undefined;
+    return edits.flatMap(({ key, value }) => (value !== null && source?.isConsumed?.(key) ? key : []));
+  };
+  const keys = changes.flatMap(consumable);
+  const gone = new Set<string>();
+  for (let at = 0; at < keys.length; at += pageSize) {
+    const page = keys.slice(at, at + pageSize);
+    try {
+      const now = await etcdStore(client).read(page, options);
+      for (const key of page) if (!now.keys.has(key)) gone.add(key);
+    } catch (error) {
+      // A user may read the journal without these keys. The undo checks them in any case.
+      if (!isConclaveError(error, 'permission-denied')) throw error;
+    }
+  }
+  return changes.map((change) => (consumable(change).some((key) => gone.has(key)) ? { ...change, canUndo: false } : change));
 }
 
 /** Adds to each change what its recipe knows about it. @param changes - newest first, with their secrets hidden */
