@@ -209,13 +209,16 @@ export const calls = {
   'keys.deleted': read((ops, name: KeyName, { signal }) => ops.keys.deleted(keyOf(name), { signal })),
   'keys.reveal': write((ops, name: KeyName) => ops.keys.history(keyOf(name), { reveal: true, sinceCreation: true })),
   'keys.put': write((ops, given: KeyName & Seen & { value: string }) =>
-    ops.keys.put(keyOf(given), given.value, { ifRevision: given.ifRevision }),
+    ops.keys.put(keyOf(given), given.value, { ifRevision: given.ifRevision }).catch((error: unknown) => {
+      if (given.ifRevision !== '0' || !isConclaveError(error, 'conflict')) throw error;
+      throw new Refusal(409, 'exists', 'this key exists already: choose another name, or edit it');
+    }),
   ),
   'keys.delete': write((ops, given: KeyName & Seen) => ops.keys.delete(keyOf(given), { ifRevision: given.ifRevision })),
   'keys.restore': write((ops, given: KeyName & Seen & { revision: string }) =>
     ops.keys.restore(keyOf(given), given.revision, { ifRevision: given.ifRevision }),
   ),
-  'keys.undelete': write((ops, name: KeyName) => ops.keys.undelete(keyOf(name))),
+  'keys.undelete': write((ops, given: KeyName & Seen) => ops.keys.undelete(keyOf(given), { ifRevision: given.ifRevision })),
 };
 
 /** Names each option, so that a request cannot pass another, such as `force` or `check`. */

@@ -80,3 +80,26 @@ test('a request for a run can be undone only until the run starts', async () => 
   await button('Undo run of nightly').waitFor({ state: 'detached' });
   expect((await ops.changes.list({ kind: 'job' })).changes).toMatchObject([{ action: 'run', canUndo: false }]);
 });
+
+test('Undelete conflicts with a later deletion, and is not offered for a key that had a lease', async () => {
+  const putAndDelete = async (value: string): Promise<void> => {
+    await client.put('menu', value);
+    await client.delete('menu');
+  };
+  await putAndDelete('leek');
+  await show(page, 'keys?key=menu');
+  await button('Undelete menu').click();
+  await putAndDelete('pea');
+  expect(await refusalOf('Undelete')).toContain('Conflict');
+  await see(page, 'pea');
+  await button('Undelete menu').click();
+  await confirm('Undelete');
+  expect((await client.get('menu'))?.value).toBe('pea');
+
+  const lease = await client.lease.grant({ ttlSeconds: 60 });
+  await client.put('owner', 'cart', { lease });
+  await lease.revoke();
+  await show(page, 'keys?key=owner');
+  await see(page, 'It had a lease, so it cannot be undeleted');
+  expect(await page.getByRole('button', { name: /^(Undelete|Restore)/ }).count()).toBe(0);
+});

@@ -210,7 +210,7 @@ function Deleted({ folder }: { folder: KeyName }) {
               columns={[
                 { title: 'Deleted key', kind: 'name', cell: (name) => <KeyLink name={name} skip={folder.key.length} /> },
                 { title: 'Revision', kind: 'number', cell: ({ revision }) => revision },
-                { title: 'Actions', kind: 'actions', cell: (name) => <Undelete name={name} onDone={again} /> },
+                { title: 'Actions', kind: 'actions', cell: (name) => <Undelete name={name} ifRevision={name.revision} onDone={again} /> },
               ]}
             />
             <footer class="muted">
@@ -243,7 +243,7 @@ function Key({ name }: { name: KeyName }) {
       )}
       {current && isEditable(current) && <Action label="Edit" about={name.key} dialog={() => <Put name={name} current={current} />} />}
       {current && <Action label="Delete" about={name.key} kind="danger" dialog={() => <Delete name={name} current={current} />} />}
-      {latest?.isDeleted && <Undelete name={name} />}
+      {latest?.isDeleted && versions[1]?.lease === null && <Undelete name={name} ifRevision={latest.revision} />}
       <a href={linkWith({ key: undefined, whole: undefined })}>Close</a>
     </>
   );
@@ -255,7 +255,7 @@ function Key({ name }: { name: KeyName }) {
             current === undefined ? (
               <p class="none">
                 {latest
-                  ? `This key was deleted at revision ${latest.revision}.`
+                  ? `This key was deleted at revision ${latest.revision}.${versions[1]?.lease ? ' It had a lease, so it cannot be undeleted.' : ''}`
                   : 'This key does not exist, and the history of the store does not know it.'}
               </p>
             ) : (
@@ -346,7 +346,9 @@ function Version({
         <span>revision {revision}</span>
         {!isDeleted && <Muted>{size(sizeBytes)}</Muted>}
         <div class="tools">
-          {!isDeleted && version !== latest && <Action label="Restore" about={`revision ${revision}`} dialog={restoring} />}
+          {!isDeleted && version !== latest && !(latest.isDeleted && version.lease) && (
+            <Action label="Restore" about={`revision ${revision}`} dialog={restoring} />
+          )}
         </div>
       </div>
       {!isDeleted &&
@@ -414,14 +416,14 @@ function Caution({ name, current }: { name: string; current: KeyVersion | undefi
   ) : null;
 }
 
-function Undelete({ name: { key, keyBase64 }, onDone }: { name: KeyName; onDone?(): void }) {
+function Undelete({ name: { key, keyBase64 }, ifRevision, onDone }: { name: KeyName; ifRevision: string; onDone?(): void }) {
   const dialog = () => (
     <Dialog
       title={`Undelete ${cut(key, 200)}?`}
       verb="Undelete"
       done={`${cut(key, 200)} is back.`}
       journal="none"
-      run={() => call('keys.undelete', { key, keyBase64 }).finally(onDone)}
+      run={() => call('keys.undelete', { key, keyBase64, ifRevision }).finally(onDone)}
     >
       <p>The key comes back with its last value.</p>
     </Dialog>

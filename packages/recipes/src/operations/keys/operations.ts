@@ -18,7 +18,7 @@ import {
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { type Listing, liveListing, watchParts } from '../../core/listings/listing.ts';
-import { type Changed, OperationTable, readTable } from '../../core/operator.ts';
+import { type Changed, OperationTable } from '../../core/operator.ts';
 import { aFunction, anything, aRevision, type CallOptions, OptionTable, requestOf, wholeNumber } from '../../core/options.ts';
 import { followTree, type KeyName, type KeyTree, nameOf, partsBelow, readTree, type TreeQuery, toBytes, toKey } from './tree.ts';
 import { readDeletions, readVersions, type Version } from './versions.ts';
@@ -269,12 +269,12 @@ export class KeyOperations {
   }
 
   /**
-   * Brings a deleted key back with its last value.
+   * Brings a deleted key back with its last value. `ifRevision` is that of the deletion.
    *
-   * @throws ConclaveError `conflict` if the key exists, `invalid-argument` if the history has no deletion of it, or if it had a lease, …
+   * @throws ConclaveError `conflict` if the key exists or was deleted again, `invalid-argument` if the history has no deletion of it, or if it had a lease, …
    */
-  async undelete(key: Key, options: CallOptions = {}): Promise<Changed> {
-    const checked = readTable.check(options);
+  async undelete(key: Key, options: KeyEditOptions = {}): Promise<Changed> {
+    const { ifRevision, ...checked } = editOptionsOf(options);
     const { versions, isCompacted } = await readVersions(this.#client, key, { ...checked, limit: 1, sinceCreation: true });
     const [last] = versions;
     if (last?.kv !== undefined) throw conflict(`${titleOf(key)} exists, so nothing was written`);
@@ -282,6 +282,8 @@ export class KeyOperations {
       throw unknownNameError(
         `the history of the store has no deletion of ${titleOf(key)}: check the name${isCompacted ? ', or take the key from a backup if it was deleted before the last compaction' : ''}`,
       );
+    if (ifRevision !== undefined && toRevision(ifRevision, 'ifRevision', 0n) !== last.revision)
+      throw conflict(`${titleOf(key)} was last deleted at revision ${last.revision}, so nothing was written: look at it again`);
     return await this.restore(key, last.revision - 1n, { ...checked, ifRevision: 0 });
   }
 
