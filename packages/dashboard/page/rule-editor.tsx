@@ -68,7 +68,7 @@ export function RuleEditor({ flag, sharedRules, isAdding = false }: EditorProps)
       verb="Save"
       done={flag.state === 'enabled' ? `${name} was saved.` : `The rules were saved, but ${name} is still ${flag.state}.`}
       isBlocked={!preview?.audience}
-      run={(reason) => call('flags.setRules', { project, name, rules: rules ?? [], ifRevision, reason })}
+      run={(reason) => call('flags.setRules', { project, name, rules: rules ?? [], ifRevision, ifKilled: flag.state === 'killed', reason })}
     >
       <div class="rule-editor" ref={form}>
         <Muted>First match wins. The attribute targetingKey is the user id.</Muted>

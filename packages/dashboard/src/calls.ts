@@ -79,6 +79,11 @@ interface Flag {
   readonly name: string;
 }
 
+/** Flag as the person saw it. */
+interface SeenFlag extends Flag, Seen {
+  readonly ifKilled: boolean;
+}
+
 interface NewFlag extends Flag, Pick<RolloutOptions, 'percent' | 'users'>, Pick<FlagDefinition, 'description'> {}
 
 interface FlagRules extends Flag {
@@ -168,12 +173,16 @@ export const calls = {
   'trials.abort': write((ops, { target, id }: SeenTrial, by) => ops.trials.abort(target, { id: `${id}`, ...by })),
   'flags.create': write(async (ops, { project, name, percent, users, description }: NewFlag, by) => {
     const { rollout } = await import('@conclave/recipes');
-    return await ops.flags.set(project, name, { description, ...rollout({ percent, users }) }, { ifRevision: 0, ...by });
+    const { flags, revision } = await ops.flags.list({ project, skipsReports: true });
+    // The list also has the killed name of a deleted flag.
+    if (flags.some((flag) => flag.name === name && (flag.definition ?? flag.invalidText) !== null))
+      throw new Refusal(409, 'exists', `the project ${project} has a flag ${name} already: choose another name, or edit that flag`);
+    return await ops.flags.set(project, name, { description, ...rollout({ percent, users }) }, { ifRevision: revision, ...by });
   }),
-  'flags.set': write((ops, { project, name, definition, ifRevision }: Flag & Seen & { definition: FlagDefinition }, by) => {
+  'flags.set': write((ops, { project, name, definition, ifRevision, ifKilled }: SeenFlag & { definition: FlagDefinition }, by) => {
     // The operations would take a plain value, and drop the rules without a question.
     if (typeof definition !== 'object') throw badRequest(`the flag ${name} must be an object with state and variants`);
-    return ops.flags.set(project, name, definition, { ifRevision, ...by });
+    return ops.flags.set(project, name, definition, { ifRevision, ifKilled, ...by });
   }),
   'flags.setDescription': write((ops, { project, name, description, ifRevision }: Flag & Seen & { description: string }, by) =>
     ops.flags.setDescription(project, name, description, { ifRevision, ...by }),
@@ -187,8 +196,8 @@ export const calls = {
       return { audience: null, fault: error.message.replace(/^nothing was written: /, '') };
     }
   }),
-  'flags.setRules': write((ops, { project, name, rules, ifRevision }: FlagRules & Seen, by) =>
-    ops.flags.setRules(project, name, rules, { ifRevision, ...by }),
+  'flags.setRules': write((ops, { project, name, rules, ifRevision, ifKilled }: FlagRules & SeenFlag, by) =>
+    ops.flags.setRules(project, name, rules, { ifRevision, ifKilled, ...by }),
   ),
   // The list of flags hides secrets, so the page cannot send the definition itself.
   'flags.enable': write(async (ops, { project, name, ifRevision }: Flag & Seen, by) => {
@@ -201,10 +210,10 @@ export const calls = {
   }),
   // A kill loses nobody's change, and must not fail in an emergency.
   'flags.kill': write((ops, { project, name }: Flag, by) => ops.flags.kill(project, name, by)),
-  'flags.revive': write((ops, { project, name, ifRevision }: Flag & Partial<Seen>, by) =>
-    ops.flags.revive(project, name, { ifRevision, ...by }),
+  'flags.revive': write((ops, { project, name, ifRevision }: Flag & Seen, by) => ops.flags.revive(project, name, { ifRevision, ...by })),
+  'flags.remove': write((ops, { project, name, ifRevision, ifKilled }: SeenFlag, by) =>
+    ops.flags.remove(project, name, { ifRevision, ifKilled, ...by }),
   ),
-  'flags.remove': write((ops, { project, name, ifRevision }: Flag & Seen, by) => ops.flags.remove(project, name, { ifRevision, ...by })),
   'changes.undo': write((ops, { revision }: { revision: string }, by) => ops.changes.undo(revision, by)),
   'keys.deleted': read((ops, name: KeyName, { signal }) => ops.keys.deleted(keyOf(name), { signal })),
   'keys.reveal': write((ops, name: KeyName) => ops.keys.history(keyOf(name), { reveal: true, sinceCreation: true })),

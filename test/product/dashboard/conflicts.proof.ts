@@ -103,3 +103,34 @@ test('Undelete conflicts with a later deletion, and is not offered for a key tha
   await see(page, 'It had a lease, so it cannot be undeleted');
   expect(await page.getByRole('button', { name: /^(Undelete|Restore)/ }).count()).toBe(0);
 });
+
+test('creating a flag says that it exists, and works once it is deleted', async () => {
+  const fill = async (): Promise<void> => {
+    await button('Create a flag').click();
+    await dialog.getByLabel('Name').fill('search');
+    await dialog.getByLabel('Project').fill('blog');
+  };
+  await ops.flags.set('blog', 'search', true);
+  await show(page, 'flags');
+  await fill();
+  expect(await refusalOf('Create')).toMatch(/^The project blog has a flag search already/);
+  await ops.flags.remove('blog', 'search');
+  await fill();
+  await confirm('Create');
+});
+
+test('deleting a killed flag conflicts with its revival, and reviving a deleted one with its creation', async () => {
+  await ops.flags.set('blog', 'ads', false);
+  await ops.flags.kill('blog', 'ads');
+  await show(page, 'flags?project=blog&name=ads');
+  await button('Delete ads').click();
+  await ops.flags.revive('blog', 'ads');
+  expect(await refusalOf('Delete the flag')).toMatch(/Conflict.*was revived/);
+
+  await ops.flags.kill('blog', 'ads');
+  await ops.flags.remove('blog', 'ads');
+  await see(page, 'because the flag is removed');
+  await button('Revive ads').click();
+  await ops.flags.set('blog', 'ads', true);
+  expect(await refusalOf('Revive')).toContain('Conflict');
+});

@@ -170,7 +170,11 @@ const set: Command<Named & Definition & { value?: PlainFlag }> = {
     ];
     warnIfKilled(old, 'rule', cli);
     if (!(await cli.confirm('Replace it?', plan, { flag: old, definition }))) return;
-    const changed = await (await cli.operations()).flags.set(project, flag, definition, { ifRevision: found.revision, ...cli.change });
+    const changed = await (await cli.operations()).flags.set(project, flag, definition, {
+      ifRevision: found.revision,
+      ifKilled: old.state === 'killed',
+      ...cli.change,
+    });
     cli.show(changed, `Replaced ${flag} in ${project} (revision ${changed.revision}).`);
   },
 };
@@ -289,7 +293,11 @@ const remove: Command<Named> = {
       await audienceLine(old, cli),
     ];
     if (!(await cli.confirm('Delete it?', plan, { flag: old }))) return;
-    const changed = await (await cli.operations()).flags.remove(project, flag, { ifRevision: old.revision, ...cli.change });
+    const changed = await (await cli.operations()).flags.remove(project, flag, {
+      ifRevision: old.revision,
+      ifKilled: old.state === 'killed',
+      ...cli.change,
+    });
     cli.show(changed, `Removed ${flag} from ${project} (revision ${changed.revision}).`);
   },
 };
@@ -450,7 +458,11 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
     const plan = [`This ${old ? 'replaces' : 'creates'} ${step}.`, risk, differenceLines([hidden])];
     if (risk === undefined ? cli.isDryRun(plan, data) : !(await cli.confirm('Replace it?', plan, data))) return;
     // The type and the rules were checked at this revision, so a later change or kill of the flag must stop the write.
-    const changed = await flags.set(project, flag, value, { ifRevision: all.revision, ...cli.change });
+    const changed = await flags.set(project, flag, value, {
+      ifRevision: all.revision,
+      ifKilled: listed?.state === 'killed',
+      ...cli.change,
+    });
     cli.show(changed, [`${old ? 'Replaced' : 'Created'} ${step} (revision ${changed.revision}).`, old && summaryLine(hidden)]);
   }
   if (listed === undefined) warnIfSimilar(flag, all, cli);

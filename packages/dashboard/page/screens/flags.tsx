@@ -150,7 +150,7 @@ function All() {
                     ),
                   },
                   { title: 'Project', cell: ({ project }) => project },
-                  { title: 'State', cell: (flag) => <State flag={flag} /> },
+                  { title: 'State', cell: (flag) => <State flag={flag} listedAt={list.revision} /> },
                   { title: 'Who gets it', kind: 'widest', cell: ({ audience }) => audience },
                   list.rows.some(({ declaredBy }) => declaredBy) && {
                     title: 'Declared by',
@@ -217,7 +217,7 @@ function One({ project, name }: { project: string; name: string }) {
           ['Flags', linkTo('flags')],
           [project, linkTo('flags', { q: project })],
         ]}
-        badge={flag && <State flag={flag} />}
+        badge={flag && answer.value && <State flag={flag} listedAt={answer.value.revision} />}
       >
         {flag && !isRemoved(flag) && <Action label="Edit as JSON" dialog={() => <EditJson flag={flag} />} />}
       </Heading>
@@ -271,7 +271,7 @@ function killEffect({ definition }: FlagInfo): string {
   return typeof first === 'boolean' ? 'It is off for everyone' : 'Callers get the default in their code';
 }
 
-function State({ flag }: { flag: FlagInfo }) {
+function State({ flag, listedAt }: { flag: FlagInfo; listedAt: string }) {
   const { name, state, isOffForAll } = flag;
   const isEnabled = state === 'enabled';
   // A flag that is off for all is not green, which would say that the feature is in effect.
@@ -279,7 +279,7 @@ function State({ flag }: { flag: FlagInfo }) {
     <span class="switched">
       <Badge tone={isOffForAll || state === 'disabled' ? 'plain' : isEnabled ? 'good' : 'critical'}>{isOffForAll ? 'off' : state}</Badge>
       {isEnabled && <Action label="Kill" about={name} dialog={() => <Kill flag={flag} />} />}
-      {state === 'killed' && <Action label="Revive" about={name} dialog={() => <Revive flag={flag} />} />}
+      {state === 'killed' && <Action label="Revive" about={name} dialog={() => <Revive flag={flag} listedAt={listedAt} />} />}
       {state === 'disabled' && <Action label="Enable" about={name} dialog={() => <Enable flag={flag} />} />}
     </span>
   );
@@ -307,7 +307,7 @@ function OlderReleases({ flag: { declaredDefaults } }: { flag: FlagInfo }) {
   return <Notice tone="warning">Reports say that {declaredDefaults.text}: processes of 0.8.0 or older keep that default.</Notice>;
 }
 
-function Revive({ flag }: { flag: FlagInfo }) {
+function Revive({ flag, listedAt }: { flag: FlagInfo; listedAt: string }) {
   const { project, name, definition, revision } = flag;
   const why = isRemoved(flag)
     ? 'removed'
@@ -319,7 +319,7 @@ function Revive({ flag }: { flag: FlagInfo }) {
       title={`Revive ${name}?`}
       verb="Revive"
       done={why ? `${name} is no longer killed, but still ${why}.` : `${name} is revived.`}
-      run={(reason) => call('flags.revive', { project, name, ...(!isRemoved(flag) && { ifRevision: revision }), reason })}
+      run={(reason) => call('flags.revive', { project, name, ifRevision: isRemoved(flag) ? listedAt : revision, reason })}
     >
       <p>{flag.audience}</p>
       {why && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
@@ -448,7 +448,16 @@ function EditJson({ flag }: { flag: FlagInfo }) {
       verb="Save"
       done={`${name} was saved.`}
       isBlocked={!definition || old === value}
-      run={(reason) => call('flags.set', { project, name, definition: definition as FlagDefinition, ifRevision, reason })}
+      run={(reason) =>
+        call('flags.set', {
+          project,
+          name,
+          definition: definition as FlagDefinition,
+          ifRevision,
+          ifKilled: flag.state === 'killed',
+          reason,
+        })
+      }
     >
       <Field label="Definition" hint="in the format of flagd" lines={12} value={text} onChange={setText} />
       {fault && <Notice tone="critical">This is not JSON: {fault}</Notice>}
@@ -465,7 +474,7 @@ function Remove({ flag }: { flag: FlagInfo }) {
       verb="Delete the flag"
       done={`${name} was deleted.`}
       isDangerous
-      run={(reason) => call('flags.remove', { project, name, ifRevision: revision, reason })}
+      run={(reason) => call('flags.remove', { project, name, ifRevision: revision, ifKilled: flag.state === 'killed', reason })}
     >
       <p>
         {flag.state === 'killed'

@@ -110,7 +110,7 @@ interface OperatorOptions {
   readonly fileName?: string | undefined;
 }
 
-type Options = Authorship & RequestOptions & FlagEditOptions;
+type Options = Authorship & RequestOptions & FlagEditOptions & { readonly ifKilled?: boolean | undefined };
 
 export const editRules: Rules<Authorship & FlagEditOptions> = { ...authorshipRules, ifRevision: aRevision };
 export const importRules: Rules<Authorship & FlagImportOptions> = {
@@ -388,6 +388,11 @@ export class FlagEditor {
     const since = options.ifRevision === undefined ? undefined : toRevision(options.ifRevision, 'ifRevision', 0n);
     const plan = async (now: Snapshot): Promise<Writes> => {
       if (since !== undefined) this.#assertUnchanged(now, change.only, since);
+      const name = change.only?.[1];
+      if (options.ifKilled === true && name !== undefined && !now.keys.has(this.#init.layout.keyOf('kill', name))) {
+        const message = `${name} was revived, so nothing was written: read it again`;
+        throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+      }
       const writes = await change.plan(now);
       if (change.isSwitch !== true) this.assertValid(now, writes);
       return writes;

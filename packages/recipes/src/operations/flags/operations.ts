@@ -74,7 +74,10 @@ export interface FlagHistoryOptions extends HistoryOptions {
   readonly name?: string | undefined;
 }
 
-export interface FlagChangeOptions extends ChangeOptions, FlagEditOptions {}
+export interface FlagChangeOptions extends ChangeOptions, FlagEditOptions {
+  /** @hidden Rejects with `conflict` unless the flag is still killed. A revival leaves no key that `ifRevision` could compare. */
+  readonly ifKilled?: boolean | undefined;
+}
 
 export const flagChanges: ChangeSource = {
   ...flagSource(),
@@ -92,14 +95,16 @@ const flagFilterRules = {
 };
 const flagHistoryRules = { ...historyRules, name: anything };
 
+const changeRules = { ...editRules, ifKilled: aBoolean };
+
 const tables = {
   list: new OperationTable<FlagFilter & CallOptions>('flags.list', flagFilterRules),
   watch: new OptionTable<FlagFilter>('flags.watch', flagFilterRules),
   history: new OperationTable<FlagHistoryOptions & CallOptions>('flags.history', flagHistoryRules),
   watchHistory: new OptionTable<FlagHistoryOptions>('flags.watchHistory', flagHistoryRules),
-  edit: new OperationTable<FlagChangeOptions>('a change of a flag', editRules),
-  setRules: new OperationTable<ChangeOptions & FlagRulesOptions>('flags.setRules', { ...editRules, preview: aBoolean }),
-  rollBack: new OperationTable<FlagChangeOptions & FlagRollBackOptions>('flags.rollBack', { ...editRules, to: aRevision }),
+  edit: new OperationTable<FlagChangeOptions>('a change of a flag', changeRules),
+  setRules: new OperationTable<FlagChangeOptions & FlagRulesOptions>('flags.setRules', { ...changeRules, preview: aBoolean }),
+  rollBack: new OperationTable<FlagChangeOptions & FlagRollBackOptions>('flags.rollBack', { ...changeRules, to: aRevision }),
   rollout: new OperationTable<StageOptions>('a rollout in stages', stageRules),
   import: new OperationTable<ChangeOptions & FlagFileOptions>('flags.import', { ...importRules, ...checkRules }),
 };
@@ -279,7 +284,7 @@ export class FlagOperations {
     project: string,
     name: string,
     rules: readonly FlagRule[],
-    options: ChangeOptions & FlagRulesOptions = {},
+    options: FlagChangeOptions & FlagRulesOptions = {},
   ): Promise<FlagRulesChange> {
     const checked = tables.setRules.check(options);
     const { client, by } = this.#operator;
