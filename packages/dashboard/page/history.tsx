@@ -9,6 +9,7 @@ import { linkTo } from './place.ts';
 import { type ChangeView, useChangeViews } from './screen.ts';
 import { Table } from './table.tsx';
 import { outcomeOf } from './trial.tsx';
+import { useTurnedOn } from './turned-on.tsx';
 
 const editsMax = 10;
 
@@ -158,17 +159,20 @@ function Undo({ change }: { change: Change }) {
   const { revision, action, edits, by } = change;
   const view = useViewOf(change);
   const removesValues = showsValues(change, view) && edits.every(({ old, hidden }) => old === null && hidden === null);
+  const { isPending, notices } = useTurnedOn(change.subject, change.kind === 'flag' ? { undo: edits } : undefined);
   return (
     <Dialog
       title={`Undo this change of ${namesOf(change)}?`}
       verb="Undo"
       done="The change was undone."
+      isBlocked={isPending}
       run={(reason) => call('changes.undo', { revision, reason })}
     >
       <p>
         This restores the state from before the {action} by {by ?? 'another client'}, as a new change.
         {removesValues && <strong> It was not set then, so this removes it.</strong>}
       </p>
+      {notices}
       <Edits
         edits={edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old, summary: edit.undoSummary ?? '' }))}
         showsSummary={view?.showsSummary}

@@ -3,6 +3,7 @@ import type {
   ChangeOptions,
   EffectiveSetting,
   FlagRule,
+  IntendedFlagChange,
   KeyName,
   Operations,
   QueueItemTarget,
@@ -196,6 +197,10 @@ export const calls = {
       return { audience: null, fault: error.message.replace(/^nothing was written: /, '') };
     }
   }),
+  // Only those who can make the change need its effect.
+  'flags.turnedOn': write((ops, { project, change }: { project: string; change: IntendedFlagChange }) =>
+    ops.flags.turnedOn(project, { ...change }),
+  ),
   'flags.setRules': write((ops, { project, name, rules, ifRevision, ifKilled }: FlagRules & SeenFlag, by) =>
     ops.flags.setRules(project, name, rules, { ifRevision, ifKilled, ...by }),
   ),

@@ -136,6 +136,7 @@ export type {
 } from './operations/flags/operations.ts';
 export type { RolloutPlan } from './operations/flags/rollout-plan.ts';
 export type { RolloutState } from './operations/flags/rollout-runner.ts';
+export type { IntendedFlagChange, TurnedOn } from './operations/flags/turned-on.ts';
 export type { JobInfo, OnceInfo } from './operations/jobs/job-list.ts';
 export type { JobAnswer, JobList, JobOperations, OnceList } from './operations/jobs/operations.ts';
 export type {

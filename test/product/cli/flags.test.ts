@@ -344,3 +344,25 @@ test('a rollout of 0.8.0 is no drift and no change by hand, and an import upgrad
   await run('flags set shop beta --file - --yes', old);
   expect((await run('flags import shop - --yes', file.replace('42', '43'))).code).toBe(0);
 });
+
+test('a removal, an undo, an import and a revival say that they turn a feature on, and where', async () => {
+  const turnsOn = 'This turns pay on for everyone, where the default in the code is true: cart declares true.';
+  const warningsOf = async (line: string, stdin?: string): Promise<string> => (await run(line, stdin)).stderr;
+  await declare({ web: { defaults: { pay: false } } });
+  await run('flags set shop pay false --yes');
+  expect(await warningsOf('flags remove shop pay --dry-run')).not.toContain('turns');
+  await declare({ cart: { defaults: { pay: true } } });
+  await run('flags set shop pay true --yes');
+  expect(await warningsOf('flags remove shop pay --yes')).not.toContain('turns');
+
+  await run('flags set shop pay false');
+  expect(await warningsOf('flags undo shop pay --dry-run')).toContain(turnsOn);
+  expect(await warningsOf('flags import shop - --prune --dry-run', 'flags: { other: 1 }')).toContain(turnsOn);
+  expect(await warningsOf('flags remove shop pay --yes --json')).toContain(turnsOn);
+
+  await run('flags set shop pay true');
+  await run('flags kill shop pay');
+  expect((await run('flags undo shop pay --dry-run')).stdout).toContain('This turns pay on. On for everyone.');
+  expect(await warningsOf('flags remove shop pay --yes')).not.toContain('turns');
+  expect(await warningsOf('flags revive shop pay')).toContain(turnsOn);
+});

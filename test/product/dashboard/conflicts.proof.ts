@@ -1,11 +1,11 @@
 // An action applies to the state that its dialog showed, and the dialog tells its whole effect.
-import { schedule } from '@conclave/recipes';
+import { flags, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import type { Locator, Page } from 'playwright-core';
 import { afterAll, afterEach, expect, test } from 'vitest';
-import { launchBrowser, openTab, serveDashboard, show } from './browser.ts';
+import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
 
 const browser = await launchBrowser();
 const server = await startServer();
@@ -133,4 +133,31 @@ test('deleting a killed flag conflicts with its revival, and reviving a deleted 
   await button('Revive ads').click();
   await ops.flags.set('blog', 'ads', true);
   expect(await refusalOf('Revive')).toContain('Conflict');
+});
+
+test('Delete, Undo and Revive say that they turn a feature on, and where', async () => {
+  await using _shop = await flags(client, 'shop', { defaults: { payments: true, banner: false }, report: true });
+  const turnsOn = 'This turns payments on for everyone, where the default in the code is true: cart declares true.';
+  const textOf = async (opener: string, verb: string): Promise<string> => {
+    await button(opener).click();
+    await button(verb, dialog).click({ trial: true });
+    const text = await dialog.innerText();
+    expect(await violationsOf(page)).toEqual([]);
+    await confirm('Cancel');
+    return text;
+  };
+  for (const name of ['payments', 'banner']) await ops.flags.set('shop', name, false);
+  await show(page, 'flags?project=shop&name=banner');
+  await see(page, 'Declared by cart');
+  expect(await textOf('Delete banner', 'Delete the flag')).not.toContain('turns');
+  await show(page, 'flags?project=shop&name=payments');
+  expect(await textOf('Delete payments', 'Delete the flag')).toContain(turnsOn);
+  expect(await textOf('Undo set of payments', 'Undo')).toContain(turnsOn);
+  await ops.flags.kill('shop', 'payments');
+  await see(page, 'Killed by grace');
+  expect(await textOf('Delete payments', 'Delete the flag')).not.toContain('turns');
+  await ops.flags.remove('shop', 'payments');
+  await see(page, 'because the flag is removed');
+  expect(await textOf('Revive payments', 'Revive')).toContain(turnsOn);
+  expect(await textOf('Undo kill of payments', 'Undo')).toContain(turnsOn);
 });

@@ -6,6 +6,7 @@ import { changeDetails, changeTable, isTrialEnd, undoLines } from '../output/cha
 import { line } from '../output/layout.ts';
 import { age, shellWord } from '../output/text.ts';
 import { parseLimit, parseRevision, parseTime } from '../values.ts';
+import { warnIfTurnedOn } from './turned-on.ts';
 
 /** Options of every list of changes. Their values are the `HistoryOptions` of the operations. */
 export const historyOptions: Parameters = {
@@ -114,6 +115,7 @@ export async function undoChange(change: Change, cli: Context): Promise<void> {
       `To undo an earlier change, name its revision from "conclave config history ${shellWord(subject)}".`,
     );
   await (await cli.operations()).changes.checkUndo(revision, cli.request);
+  const effects = change.kind === 'flag' ? await warnIfTurnedOn(change.subject, { undo: change.edits }, cli) : [];
   const earlier = await importBefore(change, cli);
   const remainder =
     earlier &&
@@ -128,11 +130,12 @@ export async function undoChange(change: Change, cli: Context): Promise<void> {
       '.',
     ),
     undoLines(shown),
+    effects,
     remainder,
   ];
   if (!(await cli.confirm('Undo it?', plan, { change }))) return;
   const changed = await (await cli.operations()).changes.undo(revision, cli.change);
-  cli.show(changed, [`Undid change ${revision} of ${subject} (revision ${changed.revision}).`, remainder]);
+  cli.show(changed, [`Undid change ${revision} of ${subject} (revision ${changed.revision}).`, effects, remainder]);
 }
 
 /** Returns the change before an import if it is an import with the same author and reason, as in one run of a pipeline. */

@@ -5,6 +5,7 @@ import { exitCodes, Failure, nearest } from '../failure.ts';
 import { declaredDefault, differenceLines, hiddenDifference, killEffect, manualChangeWarning, summaryLine } from '../output/flags.ts';
 import { count } from '../output/text.ts';
 import { adoptEqualValues } from './changes.ts';
+import { warnIfTurnedOn } from './turned-on.ts';
 
 export interface FlagImportInput {
   readonly project: string;
@@ -39,6 +40,9 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
   const stored = (await flags.list({ project, ...cli.request })).flags;
   const ownWarnings = await warningsOf(planned, stored, { wait, isDryRun });
   for (const warning of [...(preview.warnings ?? []), ...ownWarnings]) cli.terminal.warn(warning);
+  const killed = new Set(planned.differences.flatMap(({ name, action }) => (action === 'kill' ? name : [])));
+  const replaced = planned.differences.filter(({ kind, name, action }) => kind === 'flag' && action !== 'add' && !killed.has(name));
+  if (replaced.length > 0) await warnIfTurnedOn(project, { flags: replaced }, cli);
   // An application that starts after the preview must not cause deletions that nobody has seen.
   const options = { ...checks, prune: prune && !preview.isPruneSkipped, ifRevision: preview.revision, ...cli.change };
   const write = () => flags.import(project, content, options);

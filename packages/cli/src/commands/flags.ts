@@ -31,6 +31,7 @@ import {
   parsePlainFlag,
 } from './flag-input.ts';
 import { checkDetails, type StageInput, Stages, stageOptions } from './stages.ts';
+import { warnIfTurnedOn } from './turned-on.ts';
 
 interface Named {
   readonly project: string;
@@ -169,6 +170,7 @@ const set: Command<Named & Definition & { value?: PlainFlag }> = {
       await differenceOf(input, old.description ? { description: old.description, ...definition } : definition, cli),
     ];
     warnIfKilled(old, 'rule', cli);
+    await warnIfTurnedOn(project, { flags: [{ name: flag, value: definition }] }, cli);
     if (!(await cli.confirm('Replace it?', plan, { flag: old, definition }))) return;
     const changed = await (await cli.operations()).flags.set(project, flag, definition, {
       ifRevision: found.revision,
@@ -273,9 +275,10 @@ const revive: Command<Named> = {
     const { project, flag } = input;
     const old = await readFlag(input, cli);
     const isKilled = old.state === 'killed';
+    const effects = await warnIfTurnedOn(project, { revive: flag }, cli);
     if (cli.isDryRun(isKilled ? [`This revives ${flag} in ${project}.`, await audienceLine(old, cli)] : `${flag} is not killed.`)) return;
     const changed = isKilled ? await (await cli.operations()).flags.revive(project, flag, cli.change) : { revision: '0' };
-    cli.show(changed, outcome(changed, `Revived ${flag} in ${project}`, `${flag} is not killed`));
+    cli.show(changed, [outcome(changed, `Revived ${flag} in ${project}`, `${flag} is not killed`), effects]);
   },
 };
 
@@ -292,6 +295,7 @@ const remove: Command<Named> = {
       `This deletes ${flag} from ${project}. ${old.state === 'killed' ? 'It stays killed' : 'Its callers get their default values'}.`,
       await audienceLine(old, cli),
     ];
+    await warnIfTurnedOn(project, { flags: [{ name: flag, value: null }] }, cli);
     if (!(await cli.confirm('Delete it?', plan, { flag: old }))) return;
     const changed = await (await cli.operations()).flags.remove(project, flag, {
       ifRevision: old.revision,

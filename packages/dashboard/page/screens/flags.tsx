@@ -13,6 +13,7 @@ import { RuleEditor, type ValidFlag } from '../rule-editor.tsx';
 import { listIn } from '../rules.ts';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
+import { useTurnedOn } from '../turned-on.tsx';
 
 const example = `import { flags, rollout } from '@conclave/recipes';
 const shop = await flags(client, 'shop');
@@ -309,6 +310,7 @@ function OlderReleases({ flag: { declaredDefaults } }: { flag: FlagInfo }) {
 
 function Revive({ flag, listedAt }: { flag: FlagInfo; listedAt: string }) {
   const { project, name, definition, revision } = flag;
+  const { isPending, notices } = useTurnedOn(project, { revive: name });
   const why = isRemoved(flag)
     ? 'removed'
     : definition === null
@@ -319,10 +321,12 @@ function Revive({ flag, listedAt }: { flag: FlagInfo; listedAt: string }) {
       title={`Revive ${name}?`}
       verb="Revive"
       done={why ? `${name} is no longer killed, but still ${why}.` : `${name} is revived.`}
+      isBlocked={isPending}
       run={(reason) => call('flags.revive', { project, name, ifRevision: isRemoved(flag) ? listedAt : revision, reason })}
     >
       <p>{flag.audience}</p>
       {why && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
+      {notices}
     </Dialog>
   );
 }
@@ -442,12 +446,13 @@ function EditJson({ flag }: { flag: FlagInfo }) {
   const { project, name, revision: ifRevision } = flag;
   const old = flag.definition === null ? flag.invalidText : JSON.stringify(flag.definition);
   const value = JSON.stringify(definition);
+  const { isPending, notices } = useTurnedOn(project, definition && old !== value ? { flags: [{ name, value: definition }] } : undefined);
   return (
     <Dialog
       title={`Edit ${name}`}
       verb="Save"
       done={`${name} was saved.`}
-      isBlocked={!definition || old === value}
+      isBlocked={!definition || old === value || isPending}
       run={(reason) =>
         call('flags.set', {
           project,
@@ -462,18 +467,21 @@ function EditJson({ flag }: { flag: FlagInfo }) {
       <Field label="Definition" hint="in the format of flagd" lines={12} value={text} onChange={setText} />
       {fault && <Notice tone="critical">This is not JSON: {fault}</Notice>}
       {definition && old !== value && <Diff old={old} value={value} />}
+      {notices}
     </Dialog>
   );
 }
 
 function Remove({ flag }: { flag: FlagInfo }) {
   const { project, name, revision } = flag;
+  const { isPending, notices } = useTurnedOn(project, { flags: [{ name, value: null }] });
   return (
     <Dialog
       title={`Delete ${name}?`}
       verb="Delete the flag"
       done={`${name} was deleted.`}
       isDangerous
+      isBlocked={isPending}
       run={(reason) => call('flags.remove', { project, name, ifRevision: revision, ifKilled: flag.state === 'killed', reason })}
     >
       <p>
@@ -481,6 +489,7 @@ function Remove({ flag }: { flag: FlagInfo }) {
           ? 'This removes the flag with its rules. Its name stays killed.'
           : 'This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, kill it instead.'}
       </p>
+      {notices}
       <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );
@@ -499,6 +508,8 @@ function Create(props: { project: string }) {
       title="Create a flag"
       verb="Create"
       done={`${name} was created.`}
+      // An undo may turn the feature on, which only the dialog in the history tells.
+      journal="recorded"
       isBlocked={!isValid}
       run={(reason) => call('flags.create', { ...flag, description: description.trim() || undefined, reason })}
     >

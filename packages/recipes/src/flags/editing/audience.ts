@@ -85,8 +85,18 @@ export function withTexts(rules: readonly FlagRule[]): FlagRule[] {
 
 /** Returns whether the rules give `false` to everyone, as far as they have exact words. */
 export function isOffForAll(flag: FlagDefinition, rules: readonly FlagRule[]): boolean {
+  return sharedResultOf(flag, rules) === 'off';
+}
+
+/** Returns the result in words, such as `on`, if the rules give the same to everyone. */
+export function sharedResultOf(flag: FlagDefinition, rules: readonly FlagRule[]): string | undefined {
   const { served, last } = servingsOf(flag, rules);
-  return served.length === 0 && last.name === 'off';
+  return served.length === 0 ? last.name : undefined;
+}
+
+/** Returns whether some users get the default in the code, as far as the rules have exact words. */
+export function leavesToCallers(flag: FlagDefinition, rules: readonly FlagRule[]): boolean {
+  return rules.map(({ result }) => servingOf(flag, result)).some(({ name, withoutId }) => (name ?? withoutId) === callersDefault);
 }
 
 /** Returns the result for everyone else, and the rules before it. Leaves out those at the end that give the same result. */

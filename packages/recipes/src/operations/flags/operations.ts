@@ -43,6 +43,7 @@ import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts
 import { type CheckedFlagImport, checkRules, type FlagFileOptions, ImportCheck } from './import-check.ts';
 import { prepareRollout, type RolloutPlan } from './rollout-plan.ts';
 import { RolloutRunner, type RolloutState } from './rollout-runner.ts';
+import { type IntendedFlagChange, type TurnedOn, turnedOn } from './turned-on.ts';
 
 /** Selects flags. `name` and `prefix` concern the names of flags and evaluators. */
 export interface FlagFilter extends NameFilter {
@@ -142,6 +143,7 @@ const tables = {
  * ops.flags.watchHistory('shop').subscribe((now) => console.log(now.changes.length)).unsubscribe();
  *
  * console.log(await ops.flags.declaredDefaults('shop', 'new-checkout')); // undefined
+ * console.log(await ops.flags.turnedOn('shop', { revive: 'new-checkout' })); // []
  * console.log((await ops.flags.exportShort('shop')).yaml);
  * const { file } = await ops.flags.export('shop');
  * console.log((await ops.flags.import('staging', file, { preview: true })).differences.length); // 2
@@ -172,6 +174,16 @@ export class FlagOperations {
   async declaredDefaults(project: string, name: string, options: CallOptions = {}): Promise<DeclaredDefaults | undefined> {
     const { kvs } = await this.#operator.client.list(prefix(new FlagLayout(project).reports), readTable.check(options));
     return defaultsOf(reportsIn(kvs, []).get(project)?.get(name) ?? []);
+  }
+
+  /** @hidden Returns the features that a change would turn on. It knows the defaults in the code only from the reports. */
+  async turnedOn(project: string, change: IntendedFlagChange, options: CallOptions = {}): Promise<readonly TurnedOn[]> {
+    const checked = readTable.check(options);
+    const { client } = this.#operator;
+    const layout = new FlagLayout(project);
+    const compiler = await compilerOf(client, layout);
+    const build = (kvs: readonly KeyValue[]) => ({ found: turnedOn({ project, layout, compiler, kvs }, change) });
+    return (await readListing(client, { subject: 'the flags', prefixes: [layout.home, layout.reports], build }, checked)).found;
   }
 
   /** Returns the latest changes of a project, newest first. `changes.undo` takes their revisions. */
