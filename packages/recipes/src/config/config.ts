@@ -301,7 +301,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
     const edit = { store, client, runtime, place, action, by, reason, targets: layout.targets, seen, plan: checkedPlan };
     return await this.#writing.pass(async () => {
       const revision =
-        (await writeSettings({ ...edit, own: { place: layout.placeOf('service'), paths: validator.secretPaths } })) || current;
+        (await writeSettings({ ...edit, own: { place: layout.placeOf('service'), paths: validator.declaredPaths } })) || current;
       // The write has succeeded, even if this process cannot see it yet.
       await follower?.settled(revision).catch(() => undefined);
       return revision;

@@ -1,9 +1,10 @@
 import { isDeepStrictEqual } from 'node:util';
 import { pathIn, textOf } from '../storage/layout.ts';
-import { looksSecret } from '../storage/secrets.ts';
+import { looksSecret, secretPartsOf } from '../storage/secrets.ts';
 import { type JsonSchema, rewritten } from '../validation/json-schema.ts';
 import type { Accepted, ConfigIssue } from '../validation/schema-validator.ts';
-import { areRelated, isTooDeep, leavesOf, partsOf, type Setting, setsPath } from '../values/setting.ts';
+import { textsOf, withoutQuotes, wordLength } from '../values/quotes.ts';
+import { areRelated, partsOf, type Setting, setsPath } from '../values/setting.ts';
 import { bareSchema } from './bare-schema.ts';
 import type { LocalValue, SettingIssue } from './report.ts';
 
@@ -16,15 +17,20 @@ const issuesMax = 10;
 const reasonCharactersMax = 500;
 const omitted = 'the value is not in use (the reason is omitted because it may reveal a secret)';
 
-/** Decides which parts of its settings a process may write into the store. A value is secret by its declared path, or by its looks. */
+/** Decides which parts of its settings a process may write into the store. A value is secret by its path, or by its looks. */
 export class Redaction {
-  readonly #secret: readonly Path[];
+  readonly #source: { readonly secretPaths: readonly Path[] };
   readonly #isBare: boolean;
 
   /** @param isBare - set to publish no value at all, because any may be a secret that nobody has declared */
-  constructor(secret: readonly Path[], isBare: boolean) {
-    this.#secret = secret;
+  constructor(source: { readonly secretPaths: readonly Path[] }, isBare: boolean) {
+    this.#source = source;
     this.#isBare = isBare;
+  }
+
+  /** Grows when an operator marks a path. */
+  get #secret(): readonly Path[] {
+    return this.#source.secretPaths;
   }
 
   /** Returns a schema without examples, and without the defaults that may be secret. */
@@ -40,7 +46,7 @@ export class Redaction {
 
   /** Returns the values of the layers outside of the store. */
   layers({ settings, unknown }: Accepted<unknown>): readonly LocalValue[] {
-    const secretTexts = textsOf(this.#hiddenParts(settings).filter(({ path, value }) => this.#isSecret(path, value)));
+    const secretTexts = longTextsOf(secretPartsOf(settings, this.#secret));
     const fragments = new Set(settings.flatMap((setting) => setting.fragments ?? []).map(({ name }) => name));
     // A name that the schema drops may be a misspelt secret, and one that YAML has cut from a text may be a part of a secret.
     const isLeftOut = (path: Path): boolean =>
@@ -54,7 +60,7 @@ export class Redaction {
         partsOf(setting.value, setting.path)
           .filter(({ path }) => (setting.layer === 'file' ? !isLeftOut(path) : !path.includes('')))
           .map(({ path, value }): LocalValue => {
-            const isCopy = (): boolean => textsOf([{ value }]).some((text) => secretTexts.some((secret) => text.includes(secret)));
+            const isCopy = (): boolean => longTextsOf([{ value }]).some((text) => secretTexts.some((secret) => text.includes(secret)));
             const hidden = this.#whyHidden(setting, path, value) ?? (isCopy() ? 'secret' : undefined);
             const shown = textOf(this.#upToSecret(path, setting.path.length));
             return { layer: setting.layer, key: setting.key, path: shown, ...(hidden === undefined ? { value } : { hidden }) };
@@ -74,18 +80,17 @@ export class Redaction {
       return isKept ? issue : { ...issue, path: textOf(shown), reason: omitted };
     });
     if (this.#isBare) return issues.map(bareIssue);
-    const hidden = this.#hiddenParts(settings);
-    const forms = textsOf(hidden)
-      .flatMap((text) => [text, JSON.stringify(text).slice(1, -1)])
-      .sort((one, other) => other.length - one.length);
+    const secrets = secretPartsOf(settings, this.#secret);
+    const texts = this.#hiddenTexts(settings);
     return issues.map(({ path, reason }) => {
-      const isSecret = hidden.some((one) => textOf(one.path) === path && this.#isSecret(one.path, one.value));
-      const said = isSecret ? omitted : reason;
-      return {
-        path: path.slice(0, reasonCharactersMax),
-        reason: forms.reduce((rest, form) => rest.replaceAll(form, '…'), said).slice(0, reasonCharactersMax),
-      };
+      const said = secrets.some((one) => textOf(one.path) === path) ? omitted : withoutQuotes(reason, texts);
+      return { path: path.slice(0, reasonCharactersMax), reason: said.slice(0, reasonCharactersMax) };
     });
+  }
+
+  /** Returns a message without the hidden values of the settings. */
+  message(text: string, settings: readonly Setting[]): string {
+    return withoutQuotes(text, this.#hiddenTexts(settings));
   }
 
   /** Cuts off the names within a declared secret, which are part of its value. @param lengthMin - names that the program spells out */
@@ -94,14 +99,11 @@ export class Redaction {
     return path.slice(0, Math.max(lengthMin, Math.min(path.length, ...lengths)));
   }
 
-  #hiddenParts(settings: readonly Setting[]): readonly Pick<Setting, 'path' | 'value'>[] {
-    return settings
-      .filter(({ revision, value }) => revision === undefined || !isTooDeep(value))
-      .flatMap((setting) =>
-        partsOf(setting.value, setting.path).filter(
-          ({ path, value }) => this.#isSecret(path, value) || isFromVariable(setting, path, value),
-        ),
-      );
+  #hiddenTexts(settings: readonly Setting[]): readonly string[] {
+    const ofVariables = settings
+      .filter(({ revision }) => revision === undefined)
+      .flatMap((setting) => partsOf(setting.value, setting.path).filter(({ path, value }) => isFromVariable(setting, path, value)));
+    return [...textsOf(secretPartsOf(settings, this.#secret).map(({ value }) => value)), ...longTextsOf(ofVariables)];
   }
 
   #isSecret(path: Path, value: unknown): boolean {
@@ -128,11 +130,8 @@ function isFromVariable({ layer, expanded = [] }: Setting, path: Path, value: un
 }
 
 /** Returns the texts within some values, without short ones, which also occur within words. */
-function textsOf(parts: readonly Pick<Setting, 'value'>[]): string[] {
-  const leaves = parts.flatMap(({ value }) => (isTooDeep(value) ? [] : leavesOf(value)));
-  return leaves
-    .flatMap((leaf) => (typeof leaf === 'string' || typeof leaf === 'number' ? `${leaf}` : []))
-    .filter((text) => text.length >= 4);
+function longTextsOf(parts: readonly Pick<Setting, 'value'>[]): string[] {
+  return textsOf(parts.map(({ value }) => value)).filter((text) => text.length >= wordLength);
 }
 
 function isSmallJson(value: unknown): boolean {

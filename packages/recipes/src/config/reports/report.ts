@@ -2,6 +2,7 @@ import type { KeyValue } from '@conclave/sdk';
 import { type ProcessInfo, processIn, timeIn } from '../../core/identity.ts';
 import { type Problem, parseRecord } from '../../core/listings/listing.ts';
 import { type LayerAddress, namesIn, namesOf, prefixBelow, root } from '../storage/layout.ts';
+import { Secrets } from '../storage/secrets.ts';
 import { type Verdict, verdictsIn } from '../storage/verdicts.ts';
 import type { JsonSchema } from '../validation/json-schema.ts';
 import { type ConfigLayer, depthMax, isPlain, isTooDeep } from '../values/setting.ts';
@@ -108,13 +109,14 @@ export function reportPrefixes({ names }: LayerAddress): readonly string[] {
   return ['schema', 'process'].map((kind) => prefixBelow(kind, names.slice(0, 2)));
 }
 
-/** Returns the reports among some keys, in the order of their services' keys. */
+/** Returns the reports among some keys, in the order of their services' keys. Their messages lose the secrets among the keys. */
 export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): readonly ServiceReport[] {
   const own = kvs.filter(({ key }) => key.startsWith(`${root}schema/`) || key.startsWith(`${root}process/`));
   const byKey = new Map(own.map((kv) => [kv.key, kv]));
   const startOf = ({ key, createRevision, modRevision }: KeyValue): bigint =>
     key.startsWith(`${root}schema/`) ? modRevision : createRevision;
   const reports = new Map<string, ServiceReport>();
+  let secrets: Secrets | undefined;
   for (const kv of own.toSorted((one, other) => Number(startOf(other) - startOf(one)))) {
     const { key } = kv;
     const [kind, environment = '', service = '', id, ...rest] = key.slice(root.length).split('/');
@@ -134,14 +136,30 @@ export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): readon
     const process = parseOnce(kv, problems, toProcess);
     const layers = byKey.get(key + layersSuffix);
     if (process === undefined) continue;
+    // The process may run an older release, or the path may have become secret since.
+    const shown = (message: string): string => {
+      secrets ??= new Secrets(kvs);
+      return secrets.withoutQuotes(names, message);
+    };
     report.processes.push({
-      ...process,
+      ...withMessages(process, shown),
       id,
       createdAt: kv.createRevision,
       layers: (layers && parseOnce(layers, problems, toLayers)) ?? [],
     });
   }
   return [...reports].sort(([one], [other]) => (one < other ? -1 : 1)).map(([, report]) => report);
+}
+
+function withMessages<T extends ProcessRecord>(record: T, shown: (message: string) => string): T {
+  const { issues, refusals, trial } = record;
+  const inIssues = (all: readonly SettingIssue[]): SettingIssue[] => all.map(({ path, reason }) => ({ path, reason: shown(reason) }));
+  return {
+    ...record,
+    issues: inIssues(issues),
+    refusals: refusals.map((one) => ({ ...one, issues: inIssues(one.issues) })),
+    trial: trial?.failure ? { ...trial, failure: shown(trial.failure) } : trial,
+  };
 }
 
 function parseOnce<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) => T): T | undefined {

@@ -17,7 +17,7 @@ import { processOf } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { Lifetime } from '../../core/lifetime.ts';
 import { authorKeyOf, isAuthorKey, Layout, prefixBelow } from '../storage/layout.ts';
-import { secretKeyOf } from '../storage/secrets.ts';
+import { markIn, marksFor, secretKeyOf } from '../storage/secrets.ts';
 import type { Verdicts } from '../storage/verdicts.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import { type JsonSchema, jsonSchemaOf } from '../validation/json-schema.ts';
@@ -94,6 +94,10 @@ export class Reporter {
   #createdAt: bigint | undefined;
   #lastError: unknown;
   #areSecretsMarked = false;
+  /** Messages of the report when the marks were last read. */
+  #checkedMessages = '[]';
+  /** Number of secret paths with which the earlier messages were masked. */
+  #secretCount = 0;
   #wake = (): void => undefined;
 
   constructor(init: ReporterInit) {
@@ -101,7 +105,7 @@ export class Reporter {
     const { client, names, active, verify, isBare } = init;
     const id = randomId(client.runtime, { parts: 1, bits: 52 });
     this.#key = prefixBelow('process', names.slice(0, 2)) + id;
-    const redaction = new Redaction(init.validator.secretPaths, isBare);
+    const redaction = new Redaction(init.validator, isBare);
     this.#redaction = redaction;
     this.refusals = new RefusalKeeper(init, this.#life.signal);
     this.#participant = new Participant({
@@ -196,6 +200,7 @@ export class Reporter {
     }
     const replaced = [...before].filter(([key, { written }]) => actual.get(key)?.revision !== written);
     this.#past = distinct([...replaced.map(([, one]) => ({ ...one, isOpen: false })), ...this.#past]);
+    this.#maskAgain();
     const refused = [...this.#refused].map(([key, one]) => [key, one.revision] as const);
     this.refusals.update(
       BigInt(revision),
@@ -253,6 +258,7 @@ export class Reporter {
         // After the wait, another process may have deleted the version as unused.
         if (isBare) await this.#publishChanged(version, description);
         const lease = await this.#heldLease();
+        if (this.#hasNewMessages()) await this.#learnMarks();
         let text = record();
         let writtenAt = await this.#publish({ description, version, lease, text });
         this.#overdue.set(false);
@@ -262,6 +268,7 @@ export class Reporter {
         while (!signal.aborted && lease.state === 'held' && this.#createdAt !== undefined) {
           if (text === record()) await this.#woken();
           else {
+            if (this.#hasNewMessages()) await this.#learnMarks();
             text = record();
             // The condition keeps a late copy from bringing back an older report.
             const update = client
@@ -287,6 +294,37 @@ export class Reporter {
         await sleep(runtime, retryMs, { background: true });
       }
     }
+  }
+
+  /** Returns the messages of the schema and of `verify` that the report has, as one text. */
+  #messages(): string {
+    const { issues = [], refusals = [] } = this.#acceptance ?? {};
+    return JSON.stringify([...issues, ...refusals.flatMap((one) => one.issues), this.#participant.answer?.failure].filter(Boolean));
+  }
+
+  #hasNewMessages(): boolean {
+    return !this.#init.isBare && this.#messages() !== this.#checkedMessages;
+  }
+
+  /** Reads the marks before a report with messages is written. Those made for another instance or environment are in no layer of ours. */
+  async #learnMarks(): Promise<void> {
+    const { client, names, validator } = this.#init;
+    const messages = this.#messages();
+    const marks = (await marksFor(client, names, { signal: this.#life.signal })) ?? [];
+    this.#checkedMessages = messages;
+    if (validator.learnMarks(marks.filter(({ key }) => markIn(key)?.names[1] === names[1]))) this.decided();
+  }
+
+  /** Masks the earlier messages again if a path has become secret since. */
+  #maskAgain(): void {
+    const { names, active, validator, isBare } = this.#init;
+    const count = validator.secretPaths.length;
+    if (isBare || count === this.#secretCount) return;
+    this.#secretCount = count;
+    const settings = [...new Layout(names).settingsOf(active.actual), ...(active.accepted?.value.settings ?? [])];
+    this.#past = this.#past.map((one) => ({ ...one, issues: this.#redaction.issues(one.issues, settings) }));
+    const { answer } = this.#participant;
+    if (answer?.failure) this.#participant.answer = { ...answer, failure: this.#redaction.message(answer.failure, settings) };
   }
 
   async #heldLease(): Promise<Lease> {
@@ -318,7 +356,7 @@ export class Reporter {
   async #markSecrets(options: Cancellable): Promise<void> {
     const { client, validator, isBare } = this.#init;
     const names = this.#init.names.slice(0, 2);
-    const missing = new Map(validator.secretPaths.map((path) => [secretKeyOf(names, path), '']));
+    const missing = new Map(validator.declaredPaths.map((path) => [secretKeyOf(names, path), '']));
     if (isBare && missing.size > 0)
       for (const { key } of (await client.list(prefix(prefixBelow('secret', names)), options)).kvs) missing.delete(key);
     if (missing.size > 0) await etcdStore(client).write(missing, always, options);

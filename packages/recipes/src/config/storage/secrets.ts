@@ -1,9 +1,23 @@
-import type { KeyValue, Namespace, RequestOptions } from '@conclave/sdk';
+import { isConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { journalRoot, readEntry } from '../../core/journal/journal.ts';
 import { parseJson } from '../../core/json-text.ts';
 import { type Listing, type Problem, readListing } from '../../core/listings/listing.ts';
-import { areRelated, isTooDeep, setsPath } from '../values/setting.ts';
-import { isAuthorKey, isNoteKey, locate, namesIn, namesOf, pathIn, placeOf, prefixBelow, prefixesAround, root, textOf } from './layout.ts';
+import { textsOf, withoutQuotes } from '../values/quotes.ts';
+import { areRelated, isTooDeep, partsOf as partsOfValue, type Setting, setsPath } from '../values/setting.ts';
+import {
+  isAuthorKey,
+  isNoteKey,
+  Layout,
+  locate,
+  namesIn,
+  namesOf,
+  pathIn,
+  placeOf,
+  prefixBelow,
+  prefixesAround,
+  root,
+  textOf,
+} from './layout.ts';
 import { isTrialKey, parseTrial, settingKeyOf, triedSettingIn } from './trial-record.ts';
 
 interface Entry {
@@ -55,14 +69,25 @@ function hasSecret(path: Path, value: unknown): boolean {
   return (typeof value === 'number' || typeof value === 'bigint') && numberName.test(words(path.at(-1) ?? ''));
 }
 
+/** Returns the secret parts of some settings: by their paths, and by their names and content. */
+export function secretPartsOf(settings: readonly Setting[], paths: readonly Path[]): readonly Pick<Setting, 'path' | 'value'>[] {
+  return settings
+    .filter(({ revision, value }) => revision === undefined || !isTooDeep(value))
+    .flatMap((setting) => partsOfValue(setting.value, setting.path))
+    .filter((part) => paths.some((path) => setsPath(part, path)) || looksSecret(part.path, part.value));
+}
+
 /** Decides which values are secret: by the declared paths, and by their names and content. */
 export class Secrets {
   readonly #declared: readonly Declaration[];
+  readonly #keys: readonly Entry[];
+  readonly #textsByNames = new Map<string, readonly string[]>();
   readonly #byNames = new Map<string, readonly Declaration[]>();
 
   /** @param keys - any keys of the store, of which reported secret paths and notes count */
   constructor(keys: Iterable<{ readonly key: string; readonly value: string }>, own: readonly Declaration[] = []) {
-    this.#declared = [...own, ...[...keys].flatMap(({ key, value }) => declarationsIn(key, value))];
+    this.#keys = [...keys];
+    this.#declared = [...own, ...this.#keys.flatMap(({ key, value }) => declarationsIn(key, value))];
   }
 
   /** Returns the declared paths that apply to a layer with these names. Those of a service apply in every environment. */
@@ -77,6 +102,20 @@ export class Secrets {
   /** Returns whether a value in a layer is secret, or contains a secret. */
   inValue(names: readonly string[], path: Path, value: unknown): boolean {
     return this.declaredFor(names).some((one) => setsPath({ path, value }, one.path)) || looksSecret(path, value);
+  }
+
+  /** Returns a message about a service without the secret values that the keys have for it or for one of its instances. */
+  withoutQuotes(names: readonly string[], message: string): string {
+    const id = JSON.stringify(names);
+    if (!this.#textsByNames.has(id)) {
+      const settings = this.#keys.flatMap(({ key, value }) => {
+        const own = locate(key)?.place.names;
+        return (own && areRelated(own, names) && new Layout(own).settingOf(key, value)) || [];
+      });
+      const paths = this.declaredFor(names).map(({ path }) => path);
+      this.#textsByNames.set(id, textsOf(secretPartsOf(settings, paths).map(({ value }) => value)));
+    }
+    return withoutQuotes(message, this.#textsByNames.get(id) ?? []);
   }
 
   /** Returns whether the text of any key is secret, or contains a secret. */
@@ -110,6 +149,25 @@ export function readSecrets(
   return readListing(client, { ...query, build: (kvs) => ({ secrets: new Secrets(kvs) }) }, options);
 }
 
+/** Reads the marks of all services, or else of those that read a layer. Resolves with undefined if the user may not. */
+export async function marksFor(
+  client: Namespace,
+  names: readonly string[],
+  { deadlineMs, signal }: RequestOptions = {},
+): Promise<readonly KeyValue[] | undefined> {
+  const read = async (start: string): Promise<readonly KeyValue[] | undefined> => {
+    try {
+      return (await client.list(prefix(start), { deadlineMs, signal })).kvs;
+    } catch (error) {
+      if (isConclaveError(error, 'permission-denied')) return undefined;
+      throw error;
+    }
+  };
+  // Both reads run at once, so that a user with few permissions needs no further round trip.
+  const [all, own] = await Promise.all([...new Set([secretRoot, prefixBelow('secret', names.slice(0, 2))])].map(read));
+  return all ?? own;
+}
+
 /** Returns the keys whose values are secret, each by the declarations of its own namespace. */
 export async function secretsAmong(
   client: Namespace,
@@ -132,8 +190,7 @@ export async function secretsAmong(
     const isSecret = ({ key, value }: Entry): boolean => {
       const [kind, ...names] = key.startsWith(root) ? key.slice(root.length).split('/') : [];
       // A report has the values of a process's file, which does not know the secrets that an operator has declared.
-      if (kind === 'schema' || kind === 'process')
-        return isBlind || isInReport(read.secrets.declaredFor(namesIn(names.slice(0, 2)) ?? []), value);
+      if (kind === 'schema' || kind === 'process') return isBlind || isInReport(read.secrets, namesIn(names.slice(0, 2)) ?? [], value);
       return kind !== 'secret' && ((isBlind && locate(key) !== undefined) || read.secrets.inKey(key, value));
     };
     for (const [at, entry] of own.entries()) if (parts[at]?.some(isSecret)) hidden.add(entry);
@@ -143,10 +200,16 @@ export async function secretsAmong(
   return { keys: entries.filter((entry) => hidden.has(entry)).map(({ key }) => key), revision, isSynced: true, problems };
 }
 
-/** Returns whether a report has a value for one of the paths, in a layer or as a default of its schema. */
-function isInReport(declared: readonly Declaration[], text: string): boolean {
+/** Returns whether a report has a secret of its service: in a message, in a layer or as a default of its schema. */
+function isInReport(secrets: Secrets, names: readonly string[], text: string): boolean {
+  const declared = secrets.declaredFor(names);
   try {
-    const report = JSON.parse(text);
+    const messages: string[] = [];
+    const report = JSON.parse(text, (name, part) => {
+      if ((name === 'reason' || name === 'failure') && typeof part === 'string') messages.push(part);
+      return part;
+    });
+    if (messages.some((message) => secrets.withoutQuotes(names, message) !== message)) return true;
     const values: { path: string; value?: unknown }[] = Array.isArray(report) ? report : (report.layers ?? []);
     return declared.some(
       ({ path }) =>
@@ -181,9 +244,10 @@ export function markIn(key: string): Declaration | undefined {
   return names === undefined || !path ? undefined : { names, path: pathIn(path) };
 }
 
-function declarationsIn(key: string, value: string): readonly Declaration[] {
+/** Returns the paths that a mark, a note or the key of a trial names as secret. */
+export function declarationsIn(key: string, value: string): readonly Declaration[] {
   if (key.startsWith(secretRoot)) return [markIn(key) ?? []].flat();
-  if (!isNoteKey(key)) return [];
+  if (!value.includes('"secret"') || !isNoteKey(key)) return [];
   const names = locate(key)?.place.names.slice(0, 2) ?? [];
   try {
     return (JSON.parse(value).secret ?? []).map((path: string) => ({ names, path: namesOf(path) }));

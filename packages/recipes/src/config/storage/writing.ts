@@ -1,11 +1,11 @@
-import { isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { isConclaveError, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { compareAndSwap } from '../../core/journal/compare-and-swap.ts';
-import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../../core/key-store.ts';
+import type { KeyStore, Snapshot, Targets, Writes } from '../../core/key-store.ts';
 import { type ChangeDescription, withAuthorship } from './authorship.ts';
 import { assertUnchanged, type Seen } from './conflicts.ts';
 import { byKey, isAuthorKey, type LayerAddress, type Layers, prefixBelow, subjectOf, textOf } from './layout.ts';
-import { type Declaration, Secrets, secretKeyOf, secretRoot } from './secrets.ts';
+import { type Declaration, marksFor, Secrets, secretKeyOf, secretRoot } from './secrets.ts';
 import { type TrialRecord, trialKeyOf } from './trial-record.ts';
 
 /** Computes the settings to write from the current content of the store. */
@@ -43,7 +43,7 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
   // The note marks a path for all who read its layer. Other instances and environments of a service need a key in `secret/`.
   let marks = marked.filter(({ names }) => names.length === 2).map(({ names, path }) => [secretKeyOf(names, path), ''] as const);
   // This read runs at the same time as that of the settings. If it fails, the plan rejects.
-  const reading = reportedSecrets(edit, options);
+  const reading = client === undefined ? Promise.resolve(undefined) : marksFor(client, place.names, options);
   reading.catch(() => undefined);
   let isSecret = (_key: string, _value: string): boolean => true;
   const plan = async (snapshot: Snapshot): Promise<Writes> => {
@@ -85,22 +85,6 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
     );
     return revision;
   }
-}
-
-/** Reads the secret paths of all services, or else of those that read the layer. Resolves with undefined if the user may not. */
-async function reportedSecrets({ client, place }: SettingsEdit, options: RequestOptions = {}): Promise<readonly StoredKey[] | undefined> {
-  const { deadlineMs, signal } = options;
-  const read = async (start: string): Promise<readonly StoredKey[] | undefined> => {
-    try {
-      return (await client?.list(prefix(start), { deadlineMs, signal }))?.kvs;
-    } catch (error) {
-      if (isConclaveError(error, 'permission-denied')) return undefined;
-      throw error;
-    }
-  };
-  // Both reads run at once, so that a user with few permissions needs no further round trip.
-  const [all, own] = await Promise.all([...new Set([secretRoot, prefixBelow('secret', place.names.slice(0, 2))])].map(read));
-  return all ?? own;
 }
 
 /** Plans to write or delete a setting, and to delete those within it. */

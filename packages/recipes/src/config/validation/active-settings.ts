@@ -235,6 +235,7 @@ export class ActiveSettings<T> {
   async validate(stored: Stored): Promise<Accepted<T> | Refused> {
     const { runtime, service, validator, layout } = this.#init;
     const message = `the schema of ${service} has not ended for 30 s, so later changes of the settings wait: give its asynchronous checks a time limit, and restart the process`;
+    validator.learnMarks(stored.values());
     const stuck = new Overdue(runtime, () => runtime.log.warn({ code: 'CONCLAVE_BODY_STUCK', service }, message));
     stuck.set(true);
     try {

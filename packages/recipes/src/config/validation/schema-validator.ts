@@ -1,6 +1,8 @@
 import { ConclaveError, type StandardSchemaV1 } from '@conclave/sdk';
 import { withDigits } from '../../core/json-text.ts';
 import { textOf } from '../storage/layout.ts';
+import { declarationsIn, secretPartsOf } from '../storage/secrets.ts';
+import { textsOf, withoutQuotes } from '../values/quotes.ts';
 import { areRelated, type ConfigLayer, leavesOf, merged, type Setting, setsPath, valueAt, winningSetting } from '../values/setting.ts';
 import { type SchemaIssue, TypeResolver, type Validate } from './type-resolver.ts';
 import { keepsAll, type UnknownPath, UnknownPaths } from './unknown-paths.ts';
@@ -70,7 +72,10 @@ const replaced = 'the schema replaces the value by its fallback, as `catch` does
 export class SchemaValidator<T> {
   readonly #init: SchemaValidatorInit<T>;
   readonly #unknownPaths: UnknownPaths;
-  readonly #secret: (readonly string[])[];
+  /** Secret paths that the options name. */
+  readonly #declared: (readonly string[])[];
+  /** Secret paths that the store has named, by their text. A mark lasts, even if the change that has brought it is refused. */
+  readonly #marked = new Map<string, readonly string[]>();
   /** Paths in the options `secret` and `env` that the schema does not have. */
   readonly #unknownOptions: RefusedSetting[] = [];
   /** Content of the secret files that is in use. */
@@ -79,7 +84,7 @@ export class SchemaValidator<T> {
   private constructor(init: SchemaValidatorInit<T>) {
     this.#init = init;
     this.mounted = init.mounted;
-    this.#secret = [...init.secret, ...init.mounted.map(({ path }) => path)];
+    this.#declared = [...init.secret, ...init.mounted.map(({ path }) => path)];
     this.#unknownPaths = new UnknownPaths(init.schema, this.#validate);
   }
 
@@ -89,12 +94,24 @@ export class SchemaValidator<T> {
     return validator;
   }
 
+  get declaredPaths(): readonly (readonly string[])[] {
+    return this.#declared;
+  }
+
+  /** Secret paths, whether the options or an operator has named them. */
   get secretPaths(): readonly (readonly string[])[] {
-    return this.#secret;
+    return [...this.#declared, ...this.#marked.values()];
+  }
+
+  /** Takes note of the paths that some keys mark as secret. Returns whether one of them is new. */
+  learnMarks(keys: Iterable<{ readonly key: string; readonly value: string }>): boolean {
+    const before = this.#marked.size;
+    for (const { key, value } of keys) for (const { path } of declarationsIn(key, value)) this.#marked.set(textOf(path), path);
+    return this.#marked.size > before;
   }
 
   isSecret(path: readonly string[]): boolean {
-    return this.#secret.some((secret) => areRelated(secret, path));
+    return this.secretPaths.some((secret) => areRelated(secret, path));
   }
 
   /** Validates the settings from the store together with the other layers. */
@@ -153,7 +170,7 @@ export class SchemaValidator<T> {
           reason: `${setting === undefined ? 'the option secret names it, but ' : ''}${reasonOf(unknown)}`,
           setting,
         });
-        if (setting === undefined && meant !== undefined) this.#secret.push(path.with(start.length - 1, meant));
+        if (setting === undefined && meant !== undefined) this.#declared.push(path.with(start.length - 1, meant));
       }
     }
   }
@@ -168,7 +185,7 @@ export class SchemaValidator<T> {
         .filter(({ path, value }) => path.length >= unknown.path.length || valueAt(value, unknown.path.slice(path.length)) !== undefined)
         .map((setting) => {
           const above = unknown.path.slice(0, -1);
-          const isInSecret = this.#secret.some((secret) => secret.length <= above.length && areRelated(secret, above));
+          const isInSecret = this.secretPaths.some((secret) => secret.length <= above.length && areRelated(secret, above));
           if (isInSecret && setting.path.length <= above.length && unknown.meant === undefined)
             return {
               path: above,
@@ -203,14 +220,17 @@ export class SchemaValidator<T> {
     const said =
       message !== '' && this.#reveals(message, path, settings)
         ? 'the value is invalid (the reason is omitted because it may reveal a secret)'
-        : withoutTextsOfFile(message, path, settings);
+        : withoutQuotes(
+            withoutTextsOfFile(message, path, settings),
+            textsOf(secretPartsOf(settings, this.secretPaths).map(({ value }) => value)),
+          );
     const reason = [said, hint].filter(Boolean).join('; ');
     return { path, reason, setting: setting ?? (path.length === 0 ? undefined : winningSetting(settings, path)) };
   }
 
   /** Returns whether a message may reveal a secret. Many schemas quote the value that they refuse. */
   #reveals(message: string, path: readonly string[], settings: readonly Setting[]): boolean {
-    const secret = this.#secret;
+    const secret = this.secretPaths;
     if (secret.some((one) => path.length > 0 && areRelated(one, path))) return true;
     const values = secret.flatMap((one) => settings.flatMap((setting) => leavesOf(secretIn(setting, one))));
     const quotable = values.filter((value) => typeof value === 'number' || (typeof value === 'string' && value !== '')).map(String);

@@ -1,5 +1,6 @@
 import type { KeyValue, Namespace } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
+import { Redaction } from '../../config/reports/redaction.ts';
 import { type LocalValue, type ReportedProcess, reportPrefixes, reportsIn, type SettingIssue } from '../../config/reports/report.ts';
 import { authorshipOf } from '../../config/storage/authorship.ts';
 import { byKey, type LayerAddress, Layout, locate, namesOf, prefixesAround, type Stored, textOf } from '../../config/storage/layout.ts';
@@ -135,13 +136,15 @@ export class Overview {
       this.#layers.upTo([...names, instance]).flatMap((one) => (one.layer === 'instance' ? [{ instance, path: textOf(one.path) }] : [])),
     );
     const schema = this.#version?.schema ?? null;
+    const secretPaths = this.#secrets.declaredFor(names).map(({ path }) => path);
     const known = new Map([...parts, ...(schema === null ? [] : pathsIn(schema))].map((path) => [textOf(path), path]));
     return {
       ...(schema !== null && { fields: [...known.keys()].sort().flatMap((path) => this.#fieldAt(known.get(path) ?? []) ?? []) }),
       settings: effective,
       instanceSettings,
       issues,
-      schema,
+      // A path can have become secret since the schema was reported.
+      schema: schema && secretPaths.length > 0 ? new Redaction({ secretPaths }, false).schema(schema) : schema,
       reportedBy: this.#sample?.process ?? null,
       ...this.#trialAt([]),
     };

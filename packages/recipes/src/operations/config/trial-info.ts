@@ -2,6 +2,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { KeyValue } from '@conclave/sdk';
 import { type ReportedProcess, reportsIn } from '../../config/reports/report.ts';
 import { byKey, locate, namesOf, placeOf, prefixBelow, type Stored, subjectOf, withChanges } from '../../config/storage/layout.ts';
+import { secretRoot } from '../../config/storage/secrets.ts';
 import { changesOfTrial, type Span, type TrialEdit, type TrialRecord, takesPart } from '../../config/storage/trial-record.ts';
 import { areRelated, merged, valueAt } from '../../config/values/setting.ts';
 import { fromStored, valueFields } from '../../config/values/typed-text.ts';
@@ -79,7 +80,7 @@ export class TrialFleet {
     const paths = edits.map(({ path }) => namesOf(path));
     const start = prefixBelow('process', names);
     const [report] = reportsIn(
-      kvs.filter(({ key }) => key.startsWith(start)),
+      kvs.filter(({ key }) => key.startsWith(start) || key.startsWith(secretRoot) || stored.has(key)),
       [],
     );
     const running = report?.processes.filter(({ isClosing }) => !isClosing).reverse() ?? [];

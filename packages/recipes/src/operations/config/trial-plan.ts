@@ -55,6 +55,8 @@ export interface PreparedTrial extends Omit<TrialPlan, 'stages' | 'unreported'> 
   readonly stages: readonly Stage[];
   readonly record: TrialRecord;
   readonly fleet: TrialFleet;
+  /** Paths that are marked as secret for the service. */
+  readonly secretPaths: readonly (readonly string[])[];
 }
 
 /** Change to try: values by their paths, or the writes of an import, which `writesFor` checks against the current content. */
@@ -136,7 +138,8 @@ export async function prepareTrial(
     round: 0,
     participants: [],
   };
-  return { place, stages, record, fleet, processes, revision, isSynced: true, problems };
+  const secretPaths = secrets.declaredFor(names).map(({ path }) => path);
+  return { place, stages, record, fleet, secretPaths, processes, revision, isSynced: true, problems };
 }
 
 /** Returns the error for a service that has a trial already. */

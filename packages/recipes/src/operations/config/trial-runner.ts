@@ -17,7 +17,7 @@ import {
 import { LiveValue, onAbort, pause, waitUntil } from '@conclave/sdk/internal';
 import { type ReportedProcess, reportsIn } from '../../config/reports/report.ts';
 import { authorKeyOf, byKey, locate, namesOf, prefixBelow, prefixesAround, type Stored } from '../../config/storage/layout.ts';
-import { omittedReason, secretKeyOf } from '../../config/storage/secrets.ts';
+import { omittedReason, Secrets, secretKeyOf } from '../../config/storage/secrets.ts';
 import {
   parseTrial,
   settingKeyOf,
@@ -283,7 +283,13 @@ export class TrialRunner {
   }
 
   #shown(reason: string): string {
-    return this.#record.edits.some(({ isSecret }) => isSecret) ? omittedReason : reason;
+    return this.#record.edits.some(({ isSecret }) => isSecret) ? omittedReason : this.#withoutSecrets(reason);
+  }
+
+  /** A message may also quote a secret that the trial does not change. */
+  #withoutSecrets(message: string): string {
+    const declared = this.#prepared.secretPaths.map((path) => ({ names: [], path }));
+    return new Secrets(this.#keys.values(), declared).withoutQuotes(this.#names, message);
   }
 
   #beginStage(at: number): void {
@@ -450,7 +456,7 @@ export class TrialRunner {
   #onReport(before: ReportedProcess, report: ReportedProcess | undefined): void {
     const failure = report?.trial?.id === this.#record.id ? report.trial.failure : null;
     if (report === undefined) this.#fail(before, 'has ended without closing, is blocked, or has lost the store');
-    else if (failure !== null) this.#fail(report, failure);
+    else if (failure !== null) this.#fail(report, this.#withoutSecrets(failure));
     else if (!report.isClosing) this.#participants.set(report.id, report);
     else {
       this.#participants.delete(report.id);

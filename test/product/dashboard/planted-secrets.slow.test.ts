@@ -1,0 +1,169 @@
+// Marks a secret in each way, lets the service quote it, and searches everything that a read-only person can get.
+import { dashboard } from '@conclave/dashboard';
+import { config } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { connect, prefix } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import { captureWarnings, eventually } from '@conclave/testkit';
+import { expect, onTestFinished, test } from 'vitest';
+import { z } from 'zod';
+import { calls } from '../../../packages/dashboard/src/calls.ts';
+import { feeds } from '../../../packages/dashboard/src/feeds.ts';
+import { inProcess } from '../cli/conclave.ts';
+
+const token = 'a-token-of-some-length';
+const target = { layer: 'service', environment: 'default', service: 'cart' } as const;
+const planted = 'hunter2';
+/** Longer than the reason of a failure, which is cut. */
+const secret = `${planted}-${'x'.repeat(600)}`;
+const stages = { stages: [1], soakMs: 0 };
+
+async function shopWith(path: string, options: { secret?: ['login'] } = {}) {
+  const warnings = captureWarnings();
+  const server = await startServer({ listen: '127.0.0.1:0' });
+  const url = server.endpoints[0] ?? '';
+  const client = await connect(url);
+  const board = dashboard(client, { token, readOnly: true });
+  onTestFinished(async () => {
+    board.close();
+    await client.close();
+    await server.close();
+    warnings[Symbol.dispose]();
+  });
+  const text = z.string().refine((value) => !value.endsWith('bad'), { error: ({ input }) => `${input} is refused` });
+  const schema = z
+    .object({ login: text.default(''), apiKey: text.default(''), limit: z.number().default(1) })
+    .refine(({ limit }) => limit !== 13, { error: ({ input }) => `unlucky with ${Object(input)[path]}` });
+  const verify = (settings: z.infer<typeof schema>): void => {
+    if (settings.limit === 2 || Object(settings)[path].endsWith('wrong')) throw new Error(`no entry for ${Object(settings)[path]}`);
+  };
+  await config(client, 'cart', { schema, report: true, verify, ...options });
+  const ops = operations(client, { by: 'ada' });
+  await eventually('the process reports', async () => (await ops.config.progress(target)).total === 1);
+
+  const post = (route: string, body: object): Promise<Response> =>
+    board.fetch(
+      new Request(`http://127.0.0.1:2390/?route=${route}`, {
+        method: 'POST',
+        headers: { 'content-type': 'application/json', 'x-conclave-token': token },
+        body: JSON.stringify(body),
+      }),
+    );
+
+  /** Returns the lines of a feed up to its first value or error. */
+  const feedText = async (name: string, subject: object): Promise<string> => {
+    const response = await post('watch', { feeds: [{ name, subject }] });
+    let lines = '';
+    for await (const chunk of response.body ?? []) {
+      lines += Buffer.from(chunk).toString();
+      if (/"feed":0.*\n/.test(lines)) break;
+    }
+    return lines;
+  };
+
+  /** Returns each output by the way to get it. */
+  async function everything(): Promise<Map<string, string>> {
+    const found = new Map<string, string>();
+    const { kvs } = await client.list(prefix(''));
+    const named = { name: 'cart', project: 'cart', target, path, folder: { key: '', keyBase64: null }, key: 'cart', text: 'cart' };
+    const settingFeeds = ['settings', 'trialProcesses', 'progress', 'settingHistory'];
+    for (const name of Object.keys(feeds)) found.set(`feed ${name}`, await feedText(name, settingFeeds.includes(name) ? target : named));
+    for (const { key } of kvs) found.set(`feed key ${key}`, await feedText('key', { key, keyBase64: null, isWhole: true }));
+    for (const [name] of Object.entries(calls).filter(([, { need }]) => need === 'read'))
+      for (const given of [named, { ...named, text: undefined }, { ...named, key: `conclave/config/1/service/default/cart/${path}` }])
+        found.set(`call ${name} ${JSON.stringify(given)}`, await (await post(name, given)).text());
+    const lines = [
+      'doctor',
+      'apps',
+      'apps cart',
+      'changes',
+      'config',
+      'config show cart',
+      `config get cart ${path}`,
+      `config why cart ${path}`,
+    ];
+    lines.push('config history cart', 'config progress cart', 'config export cart', 'get --prefix conclave/');
+    for (const line of lines.flatMap((one) => [one, `${one} --json`])) {
+      const { stdout, stderr, code } = await inProcess(line.split(' '), { url }).ended;
+      expect(code, `usage of ${line}: ${stderr}`).not.toBe(2);
+      found.set(`conclave ${line}`, stdout + stderr);
+    }
+    return found;
+  }
+
+  /** Returns all versions of the reports and of the journal. */
+  async function stored(): Promise<Map<string, string>> {
+    const found = new Map<string, string>();
+    const { revision } = await client.list('none');
+    for (let at = 1n; at <= revision; at++)
+      for (const { key, value, modRevision } of (await client.list(prefix('conclave/'), { revision: at })).kvs)
+        if (/^conclave\/(?:journal|config\/1\/(?:schema|process))\//.test(key)) found.set(`${key} at ${modRevision}`, value);
+    return found;
+  }
+
+  const set = async (name: string, value: unknown, own: { secret?: boolean } = {}) => {
+    const { revision } = await ops.config.set(target, name, value, own);
+    return await ops.config.wait(target, { revision });
+  };
+  const tried = async (settings: Record<string, unknown>, own: object = {}): Promise<string> => {
+    const trial = await ops.trials.start(target, settings, { ...stages, ...own });
+    return await trial.result.then(JSON.stringify, (error: Error) => error.message);
+  };
+  return { client, ops, set, tried, everything, stored, warnings };
+}
+
+const leaksIn = (found: Map<string, string>): string[] => [...found].filter(([, text]) => text.includes(planted)).map(([way]) => way);
+
+test.each([
+  { way: 'in the code', path: 'login', options: { secret: ['login'] as ['login'] }, mark: {} },
+  { way: 'by its name', path: 'apiKey', options: {}, mark: {} },
+  { way: 'by an operator', path: 'login', options: {}, mark: { secret: true } },
+])('a secret that is marked $way is neither shown nor stored', async ({ path, options, mark }) => {
+  const shop = await shopWith(path, options);
+  expect(await shop.set(path, `${planted}-bad`, mark)).toMatchObject({ refused: 1 });
+  await shop.set(path, secret);
+  const ofOther = await shop.tried({ limit: 2 });
+  expect(ofOther).toContain('fails verify: no entry for …');
+  const check = () => Promise.reject(new Error(`the probe saw ${secret}`));
+  const ends = [ofOther, await shop.tried({ limit: 3 }, { check }), await shop.tried({ limit: 13 })];
+  ends.push(await shop.tried({ [path]: `${planted}-wrong` }), await shop.tried({ [path]: `${planted}-bad` }));
+  expect(ends.join()).not.toContain(planted);
+  expect(await shop.set('limit', 13)).toMatchObject({ refused: 1 });
+  const found = await shop.everything();
+  expect(found.get('feed changes')).toContain('no entry for');
+  expect(leaksIn(found)).toEqual([]);
+  expect(leaksIn(await shop.stored())).toEqual([]);
+  expect(JSON.stringify(shop.warnings.all)).not.toContain(planted);
+});
+
+test('a mark that was made in another environment keeps the value out of reports', async () => {
+  const shop = await shopWith('login');
+  await shop.client.put('conclave/config/1/service/default/cart/login', JSON.stringify(secret));
+  await shop.ops.config.set({ service: 'cart', environment: 'staging' }, 'login', 'other', { secret: true, force: true });
+  expect(await shop.tried({ limit: 2 })).toContain('no entry for …');
+  expect(await shop.set('limit', 13)).toMatchObject({ refused: 1 });
+  expect(leaksIn(await shop.stored())).toEqual([]);
+});
+
+test('a message that was reported before the mark is shown without the value', async () => {
+  const shop = await shopWith('login');
+  await shop.set('login', `${planted}-bad`);
+  await shop.set('login', `${planted}-bad`, { secret: true });
+  expect(leaksIn(await shop.everything())).toEqual([]);
+});
+
+test('a process takes an earlier value out of its report once the path is marked', async () => {
+  const shop = await shopWith('login');
+  await shop.set('login', `${planted}-bad`);
+  await shop.set('login', 'another', { secret: true });
+  const { kvs } = await shop.client.list(prefix('conclave/config/1/process/'));
+  expect(kvs.map(({ value }) => value).join()).not.toContain(planted);
+});
+
+test('a value that nobody has marked stays in the messages', async () => {
+  const shop = await shopWith('login');
+  const { processes } = await shop.set('login', 'plain-bad');
+  expect(processes[0]?.issues).toEqual([{ path: 'login', reason: 'plain-bad is refused' }]);
+  await shop.set('login', 'plain');
+  expect(await shop.tried({ limit: 2 })).toContain('no entry for plain');
+});
