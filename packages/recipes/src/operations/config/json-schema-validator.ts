@@ -11,6 +11,7 @@ export const unknownValue = '\0unknown';
 
 /** Time after which a validation is given up. A stored pattern, or a circle of references, can take any time. */
 const validationMs = 2_000;
+const patternCharactersMax = 200;
 
 /** Keywords whose errors only announce those of their parts. */
 const wrappers =
@@ -53,19 +54,42 @@ async function compile(schema: JsonSchema): Promise<Check> {
   const { Validator } = await import('@cfworker/json-schema');
   const drafts: Record<string, SchemaDraft> = { 'draft-04': '4', 'draft-06': '7', 'draft-07': '7', '2019-09': '2019-09' };
   const draft = Object.entries(drafts).find(([name]) => String(schema['$schema']).includes(name))?.[1] ?? '2020-12';
-  const validator = new Validator(rewritten(schema, [], lenient) as object, draft, false);
+  const applied = rewritten(schema, [], lenient) as JsonSchema;
+  const validator = new Validator(applied, draft, false);
   return (value) => {
     sandbox ??= { script: new Script('work()'), context: createContext({}) };
-    sandbox.context.work = () => validator.validate(value).errors;
+    sandbox.context.work = () => validator.validate(value).errors.map((error) => withPattern(error, applied));
     return sandbox.script.runInContext(sandbox.context, { timeout: validationMs });
   };
+}
+
+/** Names the pattern that a text has missed, and its format. The message of the validator has neither. */
+function withPattern(error: OutputUnit, schema: JsonSchema): OutputUnit {
+  if (error.keyword !== 'pattern') return error;
+  const follow = (node: unknown, name: string): unknown => {
+    const inner = Object(node)[name];
+    return name === '$ref' && typeof inner === 'string' ? namesIn(inner).reduce(follow, inner.startsWith('#') ? schema : undefined) : inner;
+  };
+  const { pattern, formatName } = Object(namesIn(error.keywordLocation).slice(0, -1).reduce(follow, schema));
+  if (typeof pattern !== 'string') return error;
+  const shown = `/${pattern.length > patternCharactersMax ? `${pattern.slice(0, patternCharactersMax)}…` : pattern}/`;
+  const format = typeof formatName === 'string' && formatName !== 'regex' ? `the format ${formatName}, with ` : '';
+  return { ...error, error: `the value does not match ${format}the pattern ${shown}` };
+}
+
+/** Splits a JSON Pointer in a URL, such as `#/properties/host`. */
+function namesIn(pointer: string): string[] {
+  return pointer
+    .split('/')
+    .slice(1)
+    .map((name) => decodeURI(name).replaceAll('~1', '/').replaceAll('~0', '~'));
 }
 
 /** Removes the rules that the validator applies more strictly than the libraries of schemas do. */
 function lenient(given: JsonSchema): JsonSchema {
   // Libraries differ in how they round a quotient, and in what they take for a date or an address.
-  const part = Number.isInteger(given['multipleOf'] ?? 1) ? given : { ...given, multipleOf: undefined };
-  const { format, pattern } = given;
+  const { format, pattern, multipleOf } = given;
+  const part = { ...given, multipleOf: Number.isInteger(multipleOf) ? multipleOf : undefined, formatName: format };
   if (typeof pattern !== 'string')
     return { ...part, format: undefined, pattern: format === 'uri' ? '^\\s*[a-zA-Z][a-zA-Z0-9+.-]*:' : undefined };
   try {
@@ -98,10 +122,7 @@ function issuesOf(errors: readonly OutputUnit[], value: unknown): readonly Issue
   const issues: Issue[] = [];
   for (let at = 0; at < errors.length; at++) {
     const { keyword, keywordLocation, instanceLocation, error } = errors[at] as OutputUnit;
-    const path = instanceLocation
-      .split('/')
-      .slice(1)
-      .map((name) => decodeURI(name).replaceAll('~1', '/').replaceAll('~0', '~'));
+    const path = namesIn(instanceLocation);
     if (keyword === 'anyOf' || keyword === 'oneOf') {
       const branches = new Map<string, OutputUnit[]>();
       for (
