@@ -134,6 +134,7 @@ module.exports = {
     ...['core', 'cluster', 'keys', 'barrier', 'config', 'counter', 'flags', 'queue', 'rate-limit', 'services', 'shards'].map((name) =>
       operation(name),
     ),
+    operation('display', 'config', 'flags'),
     operation('lock', 'waitlist'),
     operation('semaphore', 'waitlist'),
     operation('election', 'waitlist'),

@@ -11,12 +11,12 @@ import { AppOperations } from './operations/apps/operations.ts';
 import { BarrierOperations, barrierChanges } from './operations/barrier/operations.ts';
 import { ClusterOperations } from './operations/cluster/operations.ts';
 import { settingChanges } from './operations/config/editing.ts';
-import { withoutSecrets } from './operations/config/masking.ts';
 import { ConfigOperations } from './operations/config/operations.ts';
 import { TrialOperations } from './operations/config/trial-operations.ts';
 import { absenceChanges } from './operations/core/absence.ts';
 import { ChangeOperations } from './operations/core/change-operations.ts';
 import { CounterOperations, counterChanges } from './operations/counter/operations.ts';
+import { withoutSecrets } from './operations/display/masking.ts';
 import { DoctorOperations } from './operations/doctor/operations.ts';
 import { LeaderOperations } from './operations/election/operations.ts';
 import { FlagOperations, flagChanges } from './operations/flags/operations.ts';
@@ -94,7 +94,6 @@ export type { CheckedService, SettingsCheck } from './operations/config/change-c
 export type { ImportedSetting, SettingsFileOptions, SettingsImport } from './operations/config/import-plan.ts';
 export type { SettingsFile } from './operations/config/imported-file.ts';
 export type { ExportedSettings } from './operations/config/layer-content.ts';
-export { withoutSecrets } from './operations/config/masking.ts';
 export type {
   ConfigOperations,
   ProgressOptions,
@@ -122,6 +121,7 @@ export type { LaterChanges } from './operations/core/later-changes.ts';
 export type { NamePrefix } from './operations/core/named-keys.ts';
 export type { StageContext, StagedOutcome, StagedRun, StagedState, StageOptions } from './operations/core/stages.ts';
 export type { CounterChangeOptions, CounterInfo, CounterList, CounterOperations } from './operations/counter/operations.ts';
+export { withoutSecrets } from './operations/display/masking.ts';
 export type { Area, Check, Diagnosis, Finding, Notice } from './operations/doctor/finding.ts';
 export type { DoctorOperations } from './operations/doctor/operations.ts';
 export type { ElectionInfo, ElectionList, LeaderOperations } from './operations/election/operations.ts';

@@ -61,6 +61,21 @@ export function looksSecret(path: Path, value: unknown): boolean {
   return isTooDeep(value) || hasSecret(path, value);
 }
 
+/** Matches the key of a flag, an evaluator or a kill switch, or of the record of their changes, also within a namespace. */
+const flagKey = /conclave\/(flags|flag-changes)\/1\/[^/]+\/(\w+)\//;
+
+/** Returns whether the content of a key has a secret. The name of a flag counts only for the values of its variants. */
+export function contentLooksSecret(key: string, name: string, content: unknown): boolean {
+  const [, area, kind] = flagKey.exec(key) ?? [];
+  // A flag without variants was written by hand, and may be the value itself.
+  if (area === undefined || (area === 'flags' && kind === 'flag' && Object(content).variants === undefined))
+    return looksSecret([name], content);
+  // A record lists the changes of a flag, each with its definition.
+  const flags = Array.isArray(content) ? content.map((change) => change?.flag) : [content];
+  const hasSecretVariant = (flag: unknown): boolean => looksSecret([name], Object(flag).variants);
+  return looksSecret([], content) || flags.some(hasSecretVariant);
+}
+
 function hasSecret(path: Path, value: unknown): boolean {
   if (typeof value === 'object' && value !== null)
     return Object.entries(value).some(([name, part]) => hasSecret(Array.isArray(value) ? path : [...path, name], part));
@@ -133,7 +148,7 @@ export class Secrets {
       // The value is plain text.
     }
     const found = locate(key);
-    if (found === undefined) return looksSecret([key], value);
+    if (found === undefined) return contentLooksSecret(key, key, value);
     // A slash is a frequent mistake for a dot.
     return !isAuthorKey(key) && this.inValue(found.place.names, pathIn(found.rest.replaceAll('/', '.')), value);
   }

@@ -1,5 +1,8 @@
 import { isDeepStrictEqual } from 'node:util';
-import { beforePassword, looksSecret } from '../../config/storage/secrets.ts';
+import { beforePassword, contentLooksSecret, looksSecret } from '../../config/storage/secrets.ts';
+import { isPlain } from '../../config/values/setting.ts';
+import { summarizeFlagEdit } from '../../flags/editing/change-summary.ts';
+import { flagsRoot } from '../../flags/layout.ts';
 
 const mask = '(secret)';
 const urlPassword = new RegExp(String.raw`(${beforePassword})\S{1,1024}@`, 'g');
@@ -30,12 +33,20 @@ function inResult(part: unknown, field: string, owner: readonly string[]): unkno
   const { name, key, definition, hidden, action, old, value } = part as Record<string, unknown>;
   if (isFailure(part)) return { ...(inResult({ ...part, message: null }, field, owner) as object), message: inSentence(part.message) };
   const isEdit = hidden === null && typeof key === 'string' && old !== undefined;
-  if (isEdit && [old, value].some((text) => typeof text === 'string' && looksSecret([`${name}`], parsed(text))))
-    return inResult({ ...part, old: null, value: null, hidden: 'secret', ...summariesOf(part, true) }, field, owner);
+  if (isEdit && [old, value].some((text) => typeof text === 'string' && contentLooksSecret(key, `${name}`, parsed(text)))) {
+    const rest = inResult({ ...part, old: null, value: null, hidden: 'secret', ...summariesOf(part, true) }, field, owner) as object;
+    return { ...rest, ...(key.startsWith(flagsRoot) && ruleEditOf(part)) };
+  }
   const own = definition !== undefined && action === undefined ? [`${name}`] : owner;
   const entries = Object.entries(part).map(([inner, one]) => {
+    // These were judged above. As plain text, a variant named `password` would look like the assignment of one.
+    if (isEdit && key.startsWith(flagsRoot) && (inner === 'old' || inner === 'value') && typeof parsed(`${one}`) === 'object')
+      return [inner, one];
     const isData = dataFields.has(inner) && !isEdit;
-    return [inner, isData ? inData(one, inner === 'metadata' ? [] : own) : inResult(one, inner, own)];
+    return [
+      inner,
+      isData ? inData(one, inner === 'metadata' ? [] : own) : inResult(one, inner, inner === 'rules' || inner === 'targeting' ? [] : own),
+    ];
   });
   const shown = Object.fromEntries(entries);
   // The sentence of a plain flag quotes the beginning of its value.
@@ -46,6 +57,22 @@ function inResult(part: unknown, field: string, owner: readonly string[]): unkno
     );
   if (old === undefined) return shown;
   return { ...shown, ...summariesOf(part, !isDeepStrictEqual([shown.old, shown.value], [old, value])) };
+}
+
+/** Returns the fields of an edit that leaves the secret variants of a flag as they are, with only these masked. Otherwise undefined. */
+function ruleEditOf({ name, old, value, summary, undoSummary }: Partial<Record<string, unknown>>): object | undefined {
+  const before = parsed(`${old}`);
+  const after = parsed(`${value}`);
+  if (!isPlain(before) || !isPlain(after) || !isDeepStrictEqual(before['variants'], after['variants'])) return undefined;
+  if ([before, after].some((flag) => looksSecret([], { ...flag, variants: null }))) return undefined;
+  const variants = inData(after['variants'], [`${name}`]);
+  const edit = { old: JSON.stringify({ ...before, variants }), value: JSON.stringify({ ...after, variants }) };
+  return {
+    ...edit,
+    hidden: null,
+    ...(summary !== undefined && { summary: summarizeFlagEdit(edit) }),
+    ...(undoSummary !== undefined && { undoSummary: summarizeFlagEdit({ old: edit.value, value: edit.old }) }),
+  };
 }
 
 function plainValueIn(definition: unknown): unknown {

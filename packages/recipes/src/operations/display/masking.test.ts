@@ -1,3 +1,4 @@
+import { prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
 import { operations } from '../../operations.ts';
@@ -41,4 +42,45 @@ test('hides the password of a URL that is a name, also where a key has escaped i
   expect(JSON.stringify(findings)).not.toContain('hunter2');
   const key = 'conclave/counter/1/https:%2F%2Fshop:8080%2Fada@example.com/value';
   expect(withoutSecrets({ key })).toEqual({ key });
+});
+
+test('the name of a flag hides neither a boolean flag nor a rule', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const ops = operations(client);
+  const name = 'new-password-form';
+  const targeting = { if: [{ '==': [{ var: 'country' }, 'de'] }, 'password', 'link'] };
+  await c.run(ops.flags.set('shop', name, false));
+  await c.run(ops.flags.set('shop', name, true));
+  await c.run(
+    ops.flags.set('shop', name, { state: 'ENABLED', variants: { password: true, link: false }, defaultVariant: 'link', targeting }),
+  );
+  await c.run(ops.flags.kill('shop', name));
+  const changes = await c.run(ops.changes.list());
+  expect(withoutSecrets(changes).changes.map(({ edits }) => edits.map(({ old, value, hidden }) => [old, value, hidden]))).toEqual(
+    changes.changes.map(({ edits }) => edits.map(({ old, value }) => [old, value, null])),
+  );
+  expect(JSON.stringify(withoutSecrets(changes))).not.toContain('(secret)');
+  expect(JSON.stringify(withoutSecrets(await c.run(ops.flags.list())))).not.toContain('(secret)');
+  const { kvs } = await c.run(client.list(prefix('conclave/')));
+  expect((await c.run(ops.config.findSecrets(kvs))).keys).toEqual([]);
+});
+
+test('the name of a flag hides its texts, and not the change of its rule', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const ops = operations(client);
+  const flag = { state: 'ENABLED', variants: { old: 'hunter2', next: 'hunter2-next' }, defaultVariant: 'old' } as const;
+  await c.run(ops.flags.set('shop', 'api-key', flag));
+  await c.run(ops.flags.set('shop', 'api-key', { ...flag, targeting: { if: [{ '==': [{ var: 'country' }, 'norway'] }, 'next', 'old'] } }));
+  const { changes } = withoutSecrets(await c.run(ops.changes.list()));
+  expect(changes.map(({ edits }) => edits[0])).toMatchObject([
+    { hidden: null, summary: expect.stringContaining('norway') },
+    { hidden: 'secret' },
+  ]);
+  const { flags } = withoutSecrets(await c.run(ops.flags.list()));
+  expect(JSON.stringify(flags[0]?.rules)).not.toContain('(secret)');
+  expect(JSON.stringify([changes, flags])).not.toContain('hunter2');
+  const kvs = (await c.run(client.list(prefix('conclave/')))).kvs.filter(({ value }) => value.includes('hunter2'));
+  expect((await c.run(ops.config.findSecrets(kvs))).keys).toEqual(kvs.map(({ key }) => key));
 });
