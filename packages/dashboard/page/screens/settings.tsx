@@ -7,7 +7,7 @@ import type {
   ShownValue,
   StoredLayer,
 } from '@conclave/recipes/operations';
-import { useState } from 'preact/hooks';
+import { useRef, useState } from 'preact/hooks';
 import type { TrialSummary } from '../../src/views/trials.ts';
 import { type Answer, call, useFeed, type View } from '../connection.ts';
 import { Action, Choice, Dialog, Field, tellError, useCanWrite, useCheck } from '../dialog.tsx';
@@ -519,13 +519,24 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   const [input, setInput] = useState(old ?? '');
   const [layer, setLayer] = useState(shown.layer);
   const [secret, setSecret] = useState(false);
+  const [isEmptyMeant, setEmptyMeant] = useState(false);
   const [pace, setPace] = useState('once');
   const [staging, setStaging] = useState(defaultStaging);
   const target = { ...shown, layer };
-  const text = storedOf(field, input);
-  const isChanged = path !== '' && (old === null ? input !== '' : input !== old || layer !== winner?.layer);
+  // Without a value to show, the field begins empty, which therefore cannot stand for an empty text by itself.
+  const offersEmpty =
+    path !== '' && old === null && input === '' && (field === undefined || field.kind === 'text' || field.kind === 'json');
+  const isEmpty = offersEmpty && isEmptyMeant;
+  const text = isEmpty ? '""' : storedOf(field, input);
+  const isChanged = path !== '' && (old === null ? input !== '' || isEmpty : input !== old || layer !== winner?.layer);
   const fault = isChanged ? faultOf(field, input) : undefined;
   const check = useCheck(isChanged && fault === undefined ? { target, path, text, secret } : undefined, verdictOn);
+  // The field stays masked while the next check is under way.
+  const hiddenPath = useRef<string>(undefined);
+  if (check?.edits?.some(({ name, hidden }) => name === path && hidden === 'secret')) hiddenPath.current = path;
+  const isSecret = secret || setting?.hidden === 'secret' || hiddenPath.current === path;
+  // Only the check knows whether a path without a value is secret.
+  const showsDiff = !isSecret && !setting?.hidden && (old !== null || check?.edits !== undefined);
   const change = { target, path, text, secret, ifRevision };
   const isReady = isChanged && fault === undefined && check?.isValid !== false;
   const isStaged = layer === 'service' && pace === 'stages';
@@ -556,7 +567,13 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
         />
       )}
       {field?.description && <p class="muted">{sentence(cut(field.description, 1_000))}</p>}
-      <SettingInput field={field} text={input} isSecret={secret || setting?.hidden === 'secret'} onChange={setInput} />
+      <SettingInput field={field} text={input} isSecret={isSecret} onChange={setInput} />
+      {offersEmpty && (
+        <label class="toggle">
+          <input type="checkbox" checked={isEmptyMeant} onChange={() => setEmptyMeant(!isEmptyMeant)} />
+          Set it to an empty text. Otherwise an empty field changes nothing
+        </label>
+      )}
       {choices.length > 1 && (
         <Choice label="Applies to" value={layer} options={choices.toReversed()} onChange={(one) => setLayer(one as StoredLayer)} />
       )}
@@ -566,7 +583,7 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
           Secret: hide the value here and keep it out of the journal
         </label>
       )}
-      {isChanged && !fault && old !== input && !secret && !setting?.hidden && (
+      {isChanged && !fault && old !== input && showsDiff && (
         <Diff old={setting ? old : (check?.edits?.find(({ name }) => name === path)?.old ?? null)} value={input} />
       )}
       {layer === 'service' && <Choice label="Rollout" value={pace} options={paces} onChange={setPace} />}
