@@ -1,7 +1,11 @@
+import { unescape as decoded } from 'node:querystring';
+import { inspect } from 'node:util';
 import { isTooDeep, leavesOf } from './setting.ts';
 
-/** Length from which the beginning of a text counts as a quote of it. */
-const beginningLength = 12;
+/** Length from which a part of a text counts as a quote of it. */
+const partLength = 6;
+/** The same for a URL with a password, whose scheme and host are ordinary words. Its password counts as a text of its own. */
+const urlPartLength = 16;
 /** Length below which a text also occurs within words. */
 export const wordLength = 4;
 
@@ -11,10 +15,17 @@ export function textsOf(values: readonly unknown[]): string[] {
   return leaves.flatMap((leaf) => ((typeof leaf === 'string' && leaf !== '') || typeof leaf === 'number' ? `${leaf}` : []));
 }
 
-/** Replaces the quotes of some texts in a message, also those that were escaped, put on one line or cut short. */
+/** Replaces the quotes of some texts in a message, also those of a part, in another letter case, or in a common encoding. */
 export function withoutQuotes(message: string, texts: readonly string[]): string {
-  const forms = texts.flatMap((text) => [text, JSON.stringify(text).slice(1, -1), text.replaceAll(/\s+/g, ' ').trim()]);
-  const spans = [...new Set(forms)].filter(Boolean).flatMap((form) => quotesIn(message, form));
+  const lowered = lowerCase(message);
+  const spans = [...new Set(texts)].flatMap((text) => {
+    const [, login] = /:\/\/[^\s/:]{0,256}:(?!\d{1,5}[/?])(\S{1,1024})@/.exec(text) ?? [];
+    const password = login === undefined ? [] : [login, decoded(login)];
+    return [
+      ...formsOf(text).flatMap((form) => quotesIn(lowered, form, login === undefined ? partLength : urlPartLength)),
+      ...password.flatMap(formsOf).flatMap((form) => quotesIn(lowered, form, partLength)),
+    ];
+  });
   let shown = '';
   let from = 0;
   for (const [start, end] of spans.sort(([one], [other]) => one - other)) {
@@ -24,17 +35,29 @@ export function withoutQuotes(message: string, texts: readonly string[]): string
   return shown + message.slice(from);
 }
 
-function quotesIn(message: string, text: string): (readonly [start: number, end: number])[] {
+function formsOf(text: string): string[] {
+  const bytes = Buffer.from(text);
+  const quoted = [JSON.stringify(text), inspect(text, { breakLength: Number.POSITIVE_INFINITY })].map((one) => one.slice(1, -1));
+  const escaped = [...quoted, encodeURIComponent(bytes.toString()), text.replaceAll(/\s+/g, ' ').trim()];
+  const encoded = text.length < partLength ? [] : (['base64', 'base64url', 'hex'] as const).map((encoding) => bytes.toString(encoding));
+  return [...new Set([text, ...escaped, ...encoded].map(lowerCase))].filter(Boolean);
+}
+
+/** Keeps the length of the text, so that positions stay valid. */
+function lowerCase(text: string): string {
+  return text.replaceAll('İ', 'i').toLowerCase();
+}
+
+function quotesIn(message: string, text: string, lengthMin: number): (readonly [start: number, end: number])[] {
   const spans: [number, number][] = [];
-  for (let start = message.indexOf(text.charAt(0)); start >= 0; ) {
-    let length = 1;
-    while (length < text.length && message[start + length] === text[length]) length++;
+  const length = Math.min(lengthMin, text.length);
+  const parts = new Set<string>();
+  for (let start = 0; start + length <= text.length; start++) parts.add(text.slice(start, start + length));
+  for (let start = 0; start < message.length; start++) {
     const end = start + length;
-    const isCut = end === message.length - 1 && message[end] === '…';
-    const isWhole = length === text.length && (length >= wordLength || !/\w/.test(message.charAt(start - 1) + message.charAt(end)));
-    const isQuote = isCut || isWhole || length >= beginningLength;
-    if (isQuote) spans.push([start, isCut ? end + 1 : end]);
-    start = message.indexOf(text.charAt(0), isQuote ? end : start + 1);
+    const isCut = end >= message.length && message.endsWith('…') && text.startsWith(message.slice(start, -1));
+    const isWithinWord = length < wordLength && /\w/.test(message.charAt(start - 1) + message.charAt(end));
+    if (isCut || (parts.has(message.slice(start, end)) && !isWithinWord)) spans.push([start, end]);
   }
   return spans;
 }
