@@ -113,6 +113,7 @@ export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Resul
   const [reason, setReason] = useState('');
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState<Error & { code?: string }>();
+  const [isSlow, setSlow] = useState(false);
   const isSent = useRef(false);
   const hasActed = useRef(false);
   useLayoutEffect(() => {
@@ -130,6 +131,7 @@ export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Resul
     if (isSent.current || isBlocked || isAway) return;
     isSent.current = true;
     setBusy(true);
+    const timer = setTimeout(setSlow, 500, true);
     setError(undefined);
     try {
       const result = await run(reason).finally(() => (isSent.current = false));
@@ -144,10 +146,17 @@ export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Resul
       if (element.current?.open) setError(caught as Error);
       else tellError(caught);
     }
+    clearTimeout(timer);
+    setSlow(false);
     setBusy(false);
   };
   return (
-    <dialog ref={element} aria-labelledby="dialog-title" onClose={() => shownDialog.set(undefined)}>
+    <dialog
+      ref={element}
+      aria-labelledby="dialog-title"
+      onClose={() => shownDialog.set(undefined)}
+      onFocus={({ currentTarget }) => currentTarget.querySelector('h2')?.focus()}
+    >
       <form
         {...deliberateConfirmation(hasActed)}
         onSubmit={(event) => {
@@ -174,6 +183,7 @@ export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Resul
             </p>
           </Notice>
         )}
+        {isSlow && <p role="status">The change is under way, and can no longer be cancelled.</p>}
         {isAway && (
           <Notice tone="critical">
             <p role="alert">No connection to the store. Your input is kept until it is back.</p>
@@ -181,7 +191,7 @@ export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Resul
         )}
         <div class="buttons">
           <button type="button" onClick={() => element.current?.close()}>
-            Cancel
+            {isSlow ? 'Close' : 'Cancel'}
           </button>
           <button type="submit" class={isDangerous ? 'primary danger' : 'primary'} disabled={isBlocked || isAway} aria-busy={isBusy}>
             {verb}

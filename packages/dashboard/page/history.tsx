@@ -156,7 +156,7 @@ function Edits({ edits, showsSummary }: { edits: readonly ChangeEdit[]; showsSum
 }
 
 function Undo({ change }: { change: Change }) {
-  const { revision, action, edits, by } = change;
+  const { revision, edits, by } = change;
   const view = useViewOf(change);
   const removesValues = showsValues(change, view) && edits.every(({ old, hidden }) => old === null && hidden === null);
   const { isPending, notices } = useTurnedOn(change.subject, change.kind === 'flag' ? { undo: edits } : undefined);
@@ -169,7 +169,7 @@ function Undo({ change }: { change: Change }) {
       run={(reason) => call('changes.undo', { revision, reason })}
     >
       <p>
-        This restores the state from before the {action} by {by ?? 'another client'}, as a new change.
+        This restores the state from before this change{by && ` by ${by}`}, as a new change.
         {removesValues && <strong> It was not set then, so this removes it.</strong>}
       </p>
       {notices}

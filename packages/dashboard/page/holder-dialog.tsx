@@ -32,7 +32,14 @@ export function HolderDialog({ action, name, token, title, verb, done, children 
     return await call(action, { name, token, reason });
   };
   return (
-    <Dialog title={title} verb={verb} done={done} isDangerous journal="recorded" run={run}>
+    <Dialog
+      title={title}
+      verb={verb}
+      done={({ otherLocks }) => (otherLocks.length > 0 ? `${done} The holder also loses ${otherLocks.join(', ')}.` : done)}
+      isDangerous
+      journal="recorded"
+      run={run}
+    >
       {children}
       {shown.length > 0 && (
         <Notice tone="warning">

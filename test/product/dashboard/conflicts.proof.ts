@@ -61,7 +61,7 @@ test('on the page of an object, a row removes only its own setting, and a part o
   await ops.config.set('mailer', 'smtp.port', 587);
   await show(page, 'settings?service=mailer&path=smtp');
   await button('Remove smtp.port from the layer service').click();
-  await see(dialog, 'The next layer is “shared”');
+  await see(dialog, 'The next value is from the layer “shared”');
   expect(await dialog.locator('del, ins').allInnerTexts()).toEqual(['587', '25']);
   await confirm('Remove');
   expect((await ops.config.why('mailer', 'smtp')).value).toEqual({ host: 'mail', port: 25 });

@@ -93,7 +93,8 @@ test('says that a change is under way if its dialog is cancelled too late', asyn
   const held = new Promise<Route>((resolve) => void page.route(/route=jobs\.pause/, resolve));
   await button('Pause nightly').click();
   await button('Pause').click();
-  await button('Cancel').click();
+  await see('The change is under way');
+  await button('Close').click();
   await see('The change is already under way, and cannot be cancelled.');
   await (await held).continue();
   await see('nightly is paused.');

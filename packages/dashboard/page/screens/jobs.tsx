@@ -314,7 +314,7 @@ function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
   return (
     <Card
       title="Timeline"
-      note="The store keeps the last 20 runs of a job"
+      note={`The store keeps the last 20 runs of a job. Times are in ${Intl.DateTimeFormat().resolvedOptions().timeZone}`}
       tools={
         <Choice
           label="Time shown"

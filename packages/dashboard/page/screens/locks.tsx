@@ -254,7 +254,7 @@ function Release({ lock: { name, holding, waiters }, holder }: { lock: LockRow; 
       done={holding > 1 ? `${name} was taken from ${processName(holder.process)}.` : `${name} was released.`}
     >
       <p>
-        This takes the lock from {processName(holder.process)}
+        This takes the lock from {processName(holder.process)}, with the token {holder.token}
         {holding > 1
           ? `. It stays with ${count(holding - 1, 'other reader')}.`
           : waiters[0]

@@ -311,7 +311,7 @@ function Why({ target, path }: { target: Target; path: string }) {
                     kind: 'name',
                     cell: (origin, at) => (
                       <>
-                        <Origin origin={origin} /> {at === 0 ? <Badge tone="good">wins</Badge> : <Muted>overridden</Muted>}
+                        <Origin origin={origin} /> <Standing origin={origin} higher={origins.slice(0, at)} path={path} />
                         {origin.revision === null && origin.key && <Detail>{origin.key}</Detail>}
                         {(pathOf(origin) ?? path) !== path && (
                           <Detail>
@@ -386,6 +386,15 @@ function useHistory(target: Target | undefined, path?: string): Answer<View<'set
 }
 
 /** Returns the path that a value is stored under, which may be a parent or a child of the shown one. */
+/** Says whether a value applies. The parts of an object can come from several origins. */
+function Standing({ origin, higher, path }: { origin: SettingOrigin; higher: readonly SettingOrigin[]; path: string }) {
+  const own = pathOf(origin) ?? path;
+  const rivals = higher.map((one) => pathOf(one) ?? path).filter((other) => areRelated(own, other));
+  if (rivals.length === 0) return <Badge tone="good">wins</Badge>;
+  const isObject = typeof origin.value === 'object' && origin.value !== null && !Array.isArray(origin.value);
+  return <Muted>{isObject ? 'merged with those above' : 'overridden'}</Muted>;
+}
+
 function pathOf({ key, revision }: SettingOrigin): string | undefined {
   return revision === null ? undefined : key?.split('/').at(-1);
 }
@@ -681,7 +690,10 @@ interface UnsetProps {
 function Unset({ shown: page, layer, path, origin: row, seen: { revision: ifRevision, trial, ...seen }, isPart }: UnsetProps) {
   const target = { ...page, layer };
   const part = useFeed('why', isPart ? { target: page, path } : undefined).value;
-  const origins = (isPart ? part : seen)?.origins ?? [];
+  // The parts of the path in the same layer are removed with it.
+  const isWithin = (one: SettingOrigin): boolean => one.layer === layer && pathOf(one)?.startsWith(`${path}.`) === true;
+  const all = (isPart ? part : seen)?.origins ?? [];
+  const origins = all.filter((one) => !isWithin(one));
   const at = origins.findIndex(({ key }) => key === row.key);
   const origin = origins[at];
   const next = origins[at + 1];
@@ -699,9 +711,9 @@ function Unset({ shown: page, layer, path, origin: row, seen: { revision: ifRevi
     >
       <p>
         This removes it from “{titleOf(target)}”.{' '}
-        {origin && (next ? `The next layer is “${layerNames[next.layer]}”.` : 'No lower layer sets it.')}
+        {origin && (next ? `The next value is from the layer “${layerNames[next.layer]}”.` : 'No lower layer sets it.')}
       </p>
-      {origin && <Diff old={shown(origin)} value={shown(next)} />}
+      {origin && !all.some(isWithin) && <Diff old={shown(origin)} value={shown(next)} />}
       {trial?.settings.some((one) => areRelated(one.path, path)) && (
         <Notice tone="warning">A trial of this setting is running. Removing ends it.</Notice>
       )}

@@ -219,7 +219,7 @@ export class ServiceOperations {
       if (!isKnown) return new Map();
       const stored = keys.get(key);
       if (expected !== undefined && expected !== (stored?.modRevision ?? 0n)) {
-        const message = `the override of ${withoutLogin(id)} in ${service} no longer has revision ${expected}, so nothing was written: read it again`;
+        const message = `the override of ${withoutLogin(id)} in ${service} is no longer the one that was read, so nothing was written: read it again`;
         throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
       }
       const value = edited(stored?.value, edit, { ...authorship, at: new Date(client.runtime.wall()).toISOString() });
