@@ -123,8 +123,10 @@ export class SchemaValidator<T> {
     try {
       const reading = await new TypeResolver([...below, ...stored, ...mounted, ...variables], this.#validate).find();
       const { settings } = reading;
-      if (reading.issues !== undefined)
-        return { issues: reading.issues.map((issue) => this.#withoutFragments(this.#explain(issue, settings), false)) };
+      if (reading.issues !== undefined) {
+        const secrets = textsOf(secretPartsOf(settings, this.secretPaths).map(({ value }) => value));
+        return { issues: reading.issues.map((issue) => this.#withoutFragments(this.#explain(issue, settings, secrets), false)) };
+      }
       const blanks = reading.blanks.map((one) => ({ ...one, reason: blank }));
       const unknown = [
         ...blanks,
@@ -216,14 +218,11 @@ export class SchemaValidator<T> {
     return issue;
   }
 
-  #explain({ path, message, hint, setting }: SchemaIssue, settings: readonly Setting[]): RefusedSetting {
+  #explain({ path, message, hint, setting }: SchemaIssue, settings: readonly Setting[], secrets: readonly string[]): RefusedSetting {
     const said =
       message !== '' && this.#reveals(message, path, settings)
         ? 'the value is invalid (the reason is omitted because it may reveal a secret)'
-        : withoutQuotes(
-            withoutTextsOfFile(message, path, settings),
-            textsOf(secretPartsOf(settings, this.secretPaths).map(({ value }) => value)),
-          );
+        : withoutQuotes(withoutTextsOfFile(message, path, settings), secrets);
     const reason = [said, hint].filter(Boolean).join('; ');
     return { path, reason, setting: setting ?? (path.length === 0 ? undefined : winningSetting(settings, path)) };
   }

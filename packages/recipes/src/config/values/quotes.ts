@@ -9,6 +9,16 @@ const urlPartLength = 16;
 /** Length below which a text also occurs within words. */
 export const wordLength = 4;
 
+/** Pieces of some texts that count as a quote. */
+interface Parts {
+  readonly byLength: ReadonlyMap<number, ReadonlySet<string>>;
+  /** Shorter beginnings with an ellipsis, as at the end of a message that was cut. */
+  readonly beginnings: ReadonlySet<string>;
+}
+
+/** Kept, because one validation can have thousands of messages. */
+const partsByTexts = new WeakMap<readonly string[], Parts>();
+
 /** Returns the texts and numbers within some values, as text. */
 export function textsOf(values: readonly unknown[]): string[] {
   const leaves = values.flatMap((value) => (isTooDeep(value) ? [] : leavesOf(value)));
@@ -17,19 +27,13 @@ export function textsOf(values: readonly unknown[]): string[] {
 
 /** Replaces the quotes of some texts in a message, also those of a part, in another letter case, or in a common encoding. */
 export function withoutQuotes(message: string, texts: readonly string[]): string {
-  const lowered = lowerCase(message);
-  const spans = [...new Set(texts)].flatMap((text) => {
-    const [, login] = /:\/\/[^\s/:]{0,256}:(?!\d{1,5}[/?])(\S{1,1024})@/.exec(text) ?? [];
-    const password = login === undefined ? [] : [login, decoded(login)];
-    return [
-      ...formsOf(text).flatMap((form) => quotesIn(lowered, form, login === undefined ? partLength : urlPartLength)),
-      ...password.flatMap(formsOf).flatMap((form) => quotesIn(lowered, form, partLength)),
-    ];
-  });
+  const parts = partsByTexts.get(texts) ?? partsOf(texts);
+  partsByTexts.set(texts, parts);
+  const spans = quotesIn(lowerCase(message), parts);
   let shown = '';
   let from = 0;
-  for (const [start, end] of spans.sort(([one], [other]) => one - other)) {
-    if (start >= from) shown += `${message.slice(from, start)}…`;
+  for (const [start, end] of spans) {
+    if (start > from || shown === '') shown += `${message.slice(from, start)}…`;
     from = Math.max(from, end);
   }
   return shown + message.slice(from);
@@ -48,16 +52,36 @@ function lowerCase(text: string): string {
   return text.replaceAll('İ', 'i').toLowerCase();
 }
 
-function quotesIn(message: string, text: string, lengthMin: number): (readonly [start: number, end: number])[] {
+function partsOf(texts: readonly string[]): Parts {
+  const parts = { byLength: new Map<number, Set<string>>(), beginnings: new Set<string>() };
+  const add = (text: string, lengthMin: number): void => {
+    for (const form of formsOf(text)) {
+      const length = Math.min(lengthMin, form.length);
+      const all = parts.byLength.get(length) ?? new Set();
+      parts.byLength.set(length, all);
+      for (let start = 0; start + length <= form.length; start++) all.add(form.slice(start, start + length));
+      for (let end = 1; end < length; end++) parts.beginnings.add(`${form.slice(0, end)}…`);
+    }
+  };
+  for (const text of new Set(texts)) {
+    const [, password] = /:\/\/[^\s/:]{0,256}:(?!\d{1,5}[/?])(\S{1,1024})@/.exec(text) ?? [];
+    add(text, password === undefined ? partLength : urlPartLength);
+    if (password !== undefined) for (const form of [password, decoded(password)]) add(form, partLength);
+  }
+  return parts;
+}
+
+/** Returns the spans of the quotes, in the order of their starts. */
+function quotesIn(message: string, { byLength, beginnings }: Parts): (readonly [start: number, end: number])[] {
   const spans: [number, number][] = [];
-  const length = Math.min(lengthMin, text.length);
-  const parts = new Set<string>();
-  for (let start = 0; start + length <= text.length; start++) parts.add(text.slice(start, start + length));
   for (let start = 0; start < message.length; start++) {
-    const end = start + length;
-    const isCut = end >= message.length && message.endsWith('…') && text.startsWith(message.slice(start, -1));
-    const isWithinWord = length < wordLength && /\w/.test(message.charAt(start - 1) + message.charAt(end));
-    if (isCut || (parts.has(message.slice(start, end)) && !isWithinWord)) spans.push([start, end]);
+    if (message.length - start <= urlPartLength && beginnings.has(message.slice(start))) spans.push([start, message.length]);
+    for (const [length, parts] of byLength) {
+      const end = start + length;
+      if (!parts.has(message.slice(start, end))) continue;
+      const isWithinWord = length < wordLength && /\w/.test(message.charAt(start - 1) + message.charAt(end));
+      if (!isWithinWord) spans.push([start, message.slice(end) === '…' ? end + 1 : end]);
+    }
   }
   return spans;
 }
