@@ -53,6 +53,23 @@ describe('a change of a state that was seen', () => {
     });
   });
 
+  test('forgets a service with a damaged override, unless that is newer', async () => {
+    await using it = await notedCluster();
+    const { services } = operations(it.client);
+    const damage = async () => {
+      await it.client.put('conclave/services/1/api/overrides/one', '{broken');
+      return (await services.list()).absent?.[0]?.revision;
+    };
+    await it.store.run(async () => {
+      await it.client.put('conclave/presence/1/service/api/record', '{"state":"running"}');
+      const first = await damage();
+      const second = await damage();
+      await expect(services.forget('api', { ifRevision: first })).rejects.toMatchObject(conflict);
+      await services.forget('api', { ifRevision: second });
+      expect((await services.list()).absent).toBeUndefined();
+    });
+  });
+
   test('remembers an election that has run and died again', async () => {
     await using it = await notedCluster();
     const { leaders } = operations(it.client);

@@ -1,4 +1,4 @@
-import { ConclaveError, type Feed, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { ConclaveError, type Feed, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
 import { namePart, type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
@@ -9,7 +9,7 @@ import { type ChangeSource, undoWrites } from '../../core/journal/history.ts';
 import { type Authorship, authorshipIn, authorshipRules, type Recording } from '../../core/journal/journal.ts';
 import { parseJson } from '../../core/json-text.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
-import { type Listing, type ListQuery, readableParts, readListing, watchListing } from '../../core/listings/listing.ts';
+import { type Listing, type ListQuery, type Problem, readableParts, readListing, watchListing } from '../../core/listings/listing.ts';
 import { filterRules, type NameFilter, Selection } from '../../core/listings/name-filter.ts';
 import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
 import { aRevision, assertValue, type CallOptions, OptionTable, rule } from '../../core/options.ts';
@@ -318,7 +318,7 @@ function queryOfAll(options: ServiceListOptions): ListQuery<Omit<ServiceList, ke
     prefixes: [...selection.below(servicesRoot, presenceRootOf('service')), ...layouts.map(([name, layout]) => layout.prefix(name))],
     build(kvs, problems) {
       const services = lister.list(withoutRecords(kvs), problems);
-      return { services, ...absencesIn(kvs, services.flatMap(listedOf), problems) };
+      return { services, ...absencesOf(services, kvs, problems) };
     },
   };
 }
@@ -332,17 +332,28 @@ function queryOfOne(service: string, { layout = ownLayout }: ServiceOptions): Li
     prefixes: [...own, `${presenceRootOf('service')}${namePart(name)}/`],
     build(kvs, problems) {
       const service = lister.list(withoutRecords(kvs), problems).find((one) => one.name === name) as ServiceInfo;
-      return { ...service, ...absencesIn(kvs, listedOf(service), problems) };
+      return { ...service, ...absencesOf([service], kvs, problems) };
     },
   };
+}
+
+/** The revision of an absence covers all overrides, also the damaged ones that no service lists, because `forget` deletes them too. */
+function absencesOf(services: readonly ServiceInfo[], kvs: readonly KeyValue[], problems: Problem[]): Absences {
+  const absences = absencesIn(kvs, services.flatMap(listedOf), problems);
+  if (absences.absent === undefined) return absences;
+  const latest = new Map(absences.absent.map(({ name, revision }) => [overridesOf(name), BigInt(revision)]));
+  for (const { key, modRevision } of kvs) {
+    const start = /^.*?\/overrides\//.exec(key.slice(servicesRoot.length))?.[0];
+    if (modRevision > (latest.get(servicesRoot + start) ?? modRevision)) latest.set(servicesRoot + start, modRevision);
+  }
+  return { ...absences, absent: absences.absent.map((one) => ({ ...one, revision: `${latest.get(overridesOf(one.name))}` })) };
 }
 
 function listedOf({ name, instances, unusedOverrides }: ServiceInfo): Listed[] {
   if (instances.length + unusedOverrides.length === 0) return [];
   const hasProcess = instances.some(({ own }) => own.state !== 'draining');
   const isLeased = instances.some(({ hasLease }) => hasLease);
-  const revisions = unusedOverrides.map(({ revision }) => BigInt(revision));
-  return [{ name, hasProcess: () => hasProcess, isMortal: isLeased, revisions, drains: drainsIn(unusedOverrides) }];
+  return [{ name, hasProcess: () => hasProcess, isMortal: isLeased, drains: drainsIn(unusedOverrides) }];
 }
 
 function drainsIn(overrides: readonly (OverrideInfo | null)[]): string[] {
