@@ -197,9 +197,11 @@ export async function freedWith(
   const keys = lease === 0n ? [] : await keysOfLease(client, lease, options);
   const others = keys.filter((key) => key !== holder.key).sort();
   const contenders: KeyValue[] = [];
-  for (const key of others.filter((one) => one.endsWith(suffix))) {
-    const kv = await unlessDenied(client.get(key, options));
-    if (kv !== undefined && nameOf(kv) !== undefined) contenders.push(kv);
+  // A session can hold thousands of locks, of which a user may read only some.
+  const candidates = others.filter((one) => one.endsWith(suffix));
+  for (let at = 0; at < candidates.length; at += callsMax) {
+    const kvs = await Promise.all(candidates.slice(at, at + callsMax).map((key) => unlessDenied(client.get(key, options))));
+    for (const kv of kvs) if (kv !== undefined && nameOf(kv) !== undefined) contenders.push(kv);
   }
   // A lock writes the keys of all its names in one transaction.
   const places = contenders.filter(({ createRevision }) => createRevision === token);
