@@ -9,6 +9,7 @@ export {
   nearest,
   Overdue,
   randomId,
+  randomLeaseId,
   sharedByCopies,
   sleep,
   within,

@@ -6,8 +6,9 @@ import { OptionTable } from '../core/options.ts';
 import { contend, fixedWaiter, type GivenTarget, tryContend } from '../waitlist/contend.ts';
 import { type ContendOptions, contendRules, type FixedTurnOptions, tryRules } from '../waitlist/contend-options.ts';
 import { Held } from '../waitlist/held.ts';
-import { lockKind } from '../waitlist/kind.ts';
+import { lockKind, ownerLockKind } from '../waitlist/kind.ts';
 import type { Target } from '../waitlist/target.ts';
+import { type OwnerLock, type OwnerLockOptions, ownerLockOf, ownerOptionsIn, type UnlockOptions, unlockTarget } from './owner-lock.ts';
 
 /** Name of a lock, or up to 64 names to hold together. */
 export type LockName = string | readonly string[];
@@ -85,7 +86,26 @@ export class Lock extends Held {
  * await fetch(storage, { signal: held.signal, headers: { 'x-fence': String(held.token) } });
  * ```
  */
-export function lock(client: Namespace | undefined, name: LockName, options?: LockOptions & FixedTurnOptions): Promise<Lock>;
+export function lock(
+  client: Namespace | undefined,
+  name: LockName,
+  options?: LockOptions & FixedTurnOptions & { readonly owner?: never },
+): Promise<Lock>;
+/**
+ * Acquires the lock `name` for an owner, or extends it at once if that owner holds it. No process renews it: it lasts until
+ * {@link unlock}, or for at least `ttlSeconds`, whatever happens to this process. The call is safe to repeat, also in another process.
+ * A token that differs from the last one shows that the lock had ended in between.
+ *
+ * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `conflict` if the owner holds one of the names with a different list.
+ * With the outcome `unknown`, the owner may hold the lock.
+ * @example
+ * ```ts
+ * const { token } = await lock(client, 'cart/42', { owner: 'checkout-7', ttlSeconds: 120 });
+ * const extended = await lock(client, 'cart/42', { owner: 'checkout-7', ttlSeconds: 120 });
+ * console.log(extended.token === token); // true
+ * ```
+ */
+export function lock(client: Namespace | undefined, name: LockName, options: OwnerLockOptions): Promise<OwnerLock>;
 export function lock<Returned>(
   client: Namespace | undefined,
   name: LockName,
@@ -100,7 +120,7 @@ export function lock<Result>(
   client: Namespace | undefined,
   name: LockName,
   ...given: readonly ((LockOptions & FixedTurnOptions) | LockBody<Result> | undefined)[]
-): Promise<Lock | Result> {
+): Promise<Lock | OwnerLock | Result> {
   return quietAtClose(take(client, name, given));
 }
 
@@ -108,7 +128,9 @@ async function take<Result>(
   client: Namespace | undefined,
   name: LockName,
   given: readonly ((LockOptions & FixedTurnOptions) | LockBody<Result> | undefined)[],
-): Promise<Lock | Result> {
+): Promise<Lock | OwnerLock | Result> {
+  const owned = ownerOptionsIn('lock', given);
+  if (owned !== undefined) return ownerLockOf(await contend(ownerTargetOf(client, name), undefined, owned), owned);
   const { options, body } = optionsAndBody<LockOptions & FixedTurnOptions, LockBody<Result>>(lockOptions, given);
   const { waiter, revision, endWait } = await contend(targetOf(client, name, body !== undefined), undefined, options);
   const held = new Lock(waiter, revision);
@@ -162,12 +184,18 @@ export function tryLock<Result>(
   name: LockName,
   ...given: BodyArguments<(held: Lock) => Result | PromiseLike<Result>, TryLockOptions | undefined>
 ): Promise<Awaited<Result> | undefined>;
+/** Acquires or extends the lock of an owner, as {@link lock} does. Returns undefined if another holds it or waits for it. */
+export function tryLock(
+  client: Namespace | undefined,
+  name: LockName,
+  options: Omit<OwnerLockOptions, 'timeoutMs'>,
+): Promise<OwnerLock | undefined>;
 export function tryLock(client: Namespace | undefined, name: LockName, options?: TryLockOptions): Promise<Lock | undefined>;
 export function tryLock<Result>(
   client: Namespace | undefined,
   name: LockName,
   ...given: readonly (TryLockOptions | LockBody<Result> | undefined)[]
-): Promise<Lock | Result | undefined> {
+): Promise<Lock | OwnerLock | Result | undefined> {
   return quietAtClose(tryToTake(client, name, given));
 }
 
@@ -175,12 +203,38 @@ async function tryToTake<Result>(
   client: Namespace | undefined,
   name: LockName,
   given: readonly (TryLockOptions | LockBody<Result> | undefined)[],
-): Promise<Lock | Result | undefined> {
+): Promise<Lock | OwnerLock | Result | undefined> {
+  const owned = ownerOptionsIn('tryLock', given);
+  if (owned !== undefined) {
+    const taken = await tryContend(ownerTargetOf(client, name), undefined, owned);
+    return taken && ownerLockOf(taken, owned);
+  }
   const { options, body } = optionsAndBody<TryLockOptions, LockBody<Result>>(tryLockOptions, given);
   const acquired = await tryContend(targetOf(client, name, body !== undefined), undefined, options);
   if (acquired === undefined) return undefined;
   const held = new Lock(acquired.waiter, acquired.revision);
   return body === undefined ? held : await held.runAndRelease(() => body(held), acquired.endWait);
+}
+
+/**
+ * Ends the lock of an owner, from any process. Returns whether that owner held it: false means that the lock had ended, so that others
+ * may have had it since. Never touches another holder, and does not stop calls of the owner that still wait.
+ *
+ * @throws ConclaveError `conflict` if the owner holds one of the names with a different list, `unavailable`, `deadline-exceeded`, `cancelled`
+ * @example
+ * ```ts
+ * import { unlock } from '@conclave/recipes';
+ *
+ * await lock(client, 'cart/42', { owner: 'checkout-7', ttlSeconds: 120 });
+ * console.log(await unlock(client, 'cart/42', { owner: 'checkout-7' })); // true
+ * ```
+ */
+export async function unlock(client: Namespace | undefined, name: LockName, options: UnlockOptions): Promise<boolean> {
+  return await unlockTarget(ownerTargetOf(client, name), options);
+}
+
+function ownerTargetOf(client: Namespace | undefined, name: LockName): GivenTarget {
+  return { ...targetOf(client, name, false), kind: ownerLockKind };
 }
 
 /** Runs the body as {@link tryLock} does, but only if the condition of the target holds as well. For scheduled jobs. */

@@ -11,6 +11,7 @@ import { withHolder } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { refuseNested } from './nesting.ts';
 import { enterOwned } from './owned-lease.ts';
+import { OwnerCall } from './owner-call.ts';
 import { Scope } from './scope.ts';
 import { enterShared, leaseOf } from './shared-lease.ts';
 import { checkTarget, type Target, timeoutError } from './target.ts';
@@ -20,7 +21,7 @@ import { type Waiter, waiterOf } from './waiter.ts';
 export type GivenTarget = Omit<Target, 'client'> & { readonly client: Namespace | undefined };
 
 /** Options that the table of the recipe has checked. */
-type Options = ContendOptions & FixedTurnOptions;
+type Options = ContendOptions & FixedTurnOptions & { readonly owner?: string };
 
 /**
  * Queues under `<name>/` and waits until no older contender is left. Each contender has one key, which is named after its lease
@@ -55,7 +56,8 @@ export async function fixedWaiter({ kind, name, queues }: GivenTarget, token: bi
 }
 
 /** Chooses the kind of lease. Resolves with undefined if the call may not wait and the name is taken. */
-async function enter(call: Acquisition, { session, lease, ttlSeconds }: Options): Promise<Acquired | undefined> {
+async function enter(call: Acquisition, { session, lease, ttlSeconds, owner }: Options): Promise<Acquired | undefined> {
+  if (owner !== undefined) return await new OwnerCall(call, owner, ttlSeconds as number).run();
   if (session && (lease || ttlSeconds !== undefined)) throw invalidArgument('session cannot be combined with lease or ttlSeconds');
   if (lease !== undefined && ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
   // A call that may not wait does not wait for the lease of a session either.

@@ -52,6 +52,28 @@ export function askerIn(value: string, kind = 'lock'): { readonly process: Proce
   }
 }
 
+/** Fields that the value of an owner's lock has beside those of {@link askerOf}. */
+export interface Ownership {
+  readonly owner: string;
+  /** Digest of the names that were asked for together. */
+  readonly names: string;
+  readonly ttlSeconds: number;
+  /** False while the key waits, on the short lease of the process that asked. */
+  readonly isHeld: boolean;
+}
+
+/** Returns undefined unless the value is that of an owner's lock. */
+export function ownershipIn(value: string): Ownership | undefined {
+  if (!value.startsWith(lockStart) || !value.includes('"owner":')) return undefined;
+  try {
+    const { owner, names, ttlSeconds, isHeld } = JSON.parse(value);
+    return typeof owner === 'string' ? { owner, names, ttlSeconds, isHeld: isHeld === true } : undefined;
+  } catch {
+    // The value was written by hand.
+    return undefined;
+  }
+}
+
 /** Returns an error with the stack of the caller, or undefined above the client's rate limit for stack traces. */
 export function stackOf({ client, kind, name }: Waiter): Error | undefined {
   if (!ClientState.of(client).admitStack()) return undefined;
@@ -93,7 +115,9 @@ export async function withHolder(error: ConclaveError, caller: Target | Waiter, 
   const { key, lease, createRevision: token } = holder;
   const taken = takenHere.get(key)?.taken;
   const asker = askerIn(holder.value, caller.kind.noun);
-  const since = asker === undefined ? '' : `, by ${describeProcess(asker.process)}, which asked for it at ${asker.askedAt}`;
+  const owner = ownershipIn(holder.value)?.owner;
+  const by = owner === undefined ? asker && describeProcess(asker.process) : `the owner ${owner}`;
+  const since = `${by === undefined ? '' : `, by ${by}`}${asker === undefined ? '' : `, which asked for it at ${asker.askedAt}`}`;
   const who = `${takenHere.has(key) ? 'this process holds it itself, as' : 'it is held as'} ${key}${since}`;
   const stray = others.find(isStray);
   const text = `${message}: ${who}${stray === undefined ? '' : `; ${explainStray(queues[at] as string, stray)}`}`;
@@ -101,7 +125,7 @@ export async function withHolder(error: ConclaveError, caller: Target | Waiter, 
     code,
     message: text,
     outcome,
-    details: { name, holder: { key, lease, token, value: asker ? '' : holder.value, ...asker } },
+    details: { name, holder: { key, lease, token, value: by === undefined ? holder.value : '', ...asker, ...(owner && { owner }) } },
   };
   return new ConclaveError(taken === undefined ? init : { ...init, cause: taken });
 }

@@ -28,6 +28,8 @@ export const lockKind: QueueKind = {
   keyPart: '',
 };
 
+export const ownerLockKind: QueueKind = { ...lockKind, isBrief: false, keepsSpare: false };
+
 /** Sorts after the ids of leases, so that a range can leave out the readers. */
 export const readerPart = '~read/';
 

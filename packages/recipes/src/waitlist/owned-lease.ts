@@ -29,7 +29,8 @@ export async function enterOwned(call: Acquisition, ttlSeconds: number): Promise
   return await enter(call, waiterOf(target, await grant(call, ttlSeconds), true), writeOnNewLease);
 }
 
-async function grant({ target: { client, kind }, scope, mayWait }: Acquisition, ttlSeconds: number): Promise<Lease> {
+/** Grants the lease of a waiter. A call that may wait repeats the request until its scope ends. */
+export async function grant({ target: { client, kind }, scope, mayWait }: Acquisition, ttlSeconds: number): Promise<Lease> {
   let granted: Promise<Lease> | undefined;
   const send = (): Promise<Lease> => {
     granted = client.lease.grant({ ttlSeconds, signal: scope.signal });

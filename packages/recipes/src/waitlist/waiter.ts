@@ -65,8 +65,9 @@ interface Successor {
   wake(results: ReadResults | undefined): void;
 }
 
-export function waiterOf({ client, kind, name, queues = [name] }: Target, lease: Lease, ownsLease: boolean): Waiter {
-  const end = `/${kind.keyPart}${lease.id.toString(16)}`;
+/** @param id - lease that the keys are named after */
+export function waiterOf({ client, kind, name, queues = [name] }: Target, lease: Lease, ownsLease: boolean, id: bigint = lease.id): Waiter {
+  const end = `/${kind.keyPart}${id.toString(16)}`;
   const keys = queues.map((queue) => queue + end);
   return {
     client,

@@ -166,6 +166,29 @@ export class LeaseRegistry implements LeaseHolder {
     }
   }
 
+  async grantById(id: bigint, ttlSeconds: number): Promise<void> {
+    try {
+      await this.#request(grantProcedure, { ttl: ttlSeconds, id }, new GrantAttempt(this.#engine.runtime, ignore), undefined);
+    } catch (error) {
+      if (!isConclaveError(error, 'lease-exists')) throw error;
+    }
+  }
+
+  async renewById(id: bigint, ttlSeconds: number): Promise<boolean> {
+    const provenAt = now(this.#engine.runtime);
+    // Servers raise a shorter time, and the answer brings the real one.
+    const lease = new Lease(this.#engine.runtime, this, { id, ttlSeconds: Math.max(2, ttlSeconds), provenAt }, 'manual');
+    try {
+      await renewOnce(this.#engine, lease, undefined);
+      return lease.state === 'held';
+    } catch (error) {
+      if (isConclaveError(error, 'lease-lost')) return false;
+      throw error;
+    } finally {
+      lease.end('lost', 'it was renewed only once');
+    }
+  }
+
   /** Takes over a lease that another process has renewed so far. Returns undefined if it no longer exists. */
   async takeOver(id: bigint, options: RequestOptions | undefined): Promise<Lease | undefined> {
     const sentAt = now(this.#engine.runtime);
@@ -349,6 +372,33 @@ export class LeaseClient {
    */
   async revoke(id: Integer, options?: RequestOptions): Promise<void> {
     await this.#registry.revokeId(toId(id, 'id'), revokeOptions.check(options));
+  }
+
+  /**
+   * Grants a lease with a given id, unless it exists. Nothing renews it. For packages built on this client.
+   *
+   * @hidden
+   * @example
+   * ```ts
+   * await client.lease.grantById(42n, 10);
+   * ```
+   */
+  grantById(id: bigint, ttlSeconds: number): Promise<void> {
+    return this.#registry.grantById(id, ttlSeconds);
+  }
+
+  /**
+   * Renews any lease once. Returns false if it has ended, or if the answer took longer than it lasts. For packages built on this client.
+   *
+   * @param ttlSeconds - time with which it was granted
+   * @hidden
+   * @example
+   * ```ts
+   * console.log(await client.lease.renewById(lease.id, 10)); // true
+   * ```
+   */
+  renewById(id: bigint, ttlSeconds: number): Promise<boolean> {
+    return this.#registry.renewById(id, ttlSeconds);
   }
 
   /**

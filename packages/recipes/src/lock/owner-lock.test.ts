@@ -1,0 +1,171 @@
+import { lock, type OwnerLock, tryLock, unlock } from '@conclave/recipes';
+import { type Client, prefix, put } from '@conclave/sdk';
+import { cluster } from '@conclave/testing';
+import { expect, test } from 'vitest';
+
+const ada = { owner: 'ada', ttlSeconds: 120 };
+const bob = { owner: 'bob', ttlSeconds: 120 };
+
+async function fleet() {
+  const c = await cluster({ size: 1 });
+  const [one, two, three] = [await c.client(), await c.client({ identity: false }), await c.client()];
+  const keys = async () => (await c.run(three.list(prefix('')))).kvs;
+  const isTaken = async (name: string): Promise<boolean> => (await c.run(three.list(prefix(`${name}/`)))).count > 0;
+  return { c, one, two, three, keys, isTaken, [Symbol.asyncDispose]: () => c.close() };
+}
+
+async function writes(client: Client, { guard }: OwnerLock): Promise<boolean> {
+  return (await client.txn().if(guard).then(put('data', '')).commit()).succeeded;
+}
+
+test('outlives its client, ends after its time, and is then a new lock', async () => {
+  await using it = await fleet();
+  const { c, one, two, keys, isTaken } = it;
+  const first = await c.run(lock(one, 'cart', ada));
+  const [kv] = await keys();
+  expect(kv?.key).toBe(`cart/${kv?.lease.toString(16)}`);
+  expect(await c.run(two.lease.list())).toEqual([kv?.lease]);
+  expect(JSON.parse(JSON.stringify(first))).toEqual({ name: 'cart', owner: 'ada', token: `${first.token}` });
+  await c.run(one.drain().then(() => one.close()));
+  await c.advance(119_000);
+  expect(await c.run(writes(two, first))).toBe(true);
+  await c.advance(3_000);
+  expect(await isTaken('cart')).toBe(false);
+  expect(await c.run(unlock(two, 'cart', { owner: 'ada' }))).toBe(false);
+  expect((await c.run(lock(two, 'cart', ada))).token).toBeGreaterThan(first.token);
+  expect(await c.run(writes(two, first))).toBe(false);
+});
+
+test.each([120, 30, 600])('is extended by %i s from any process, in front of a waiter', async (ttlSeconds) => {
+  await using it = await fleet();
+  const { c, one, two, three } = it;
+  const first = await c.run(lock(one, 'cart', ada));
+  let isFree = false;
+  void lock(three, 'cart', () => (isFree = true));
+  await c.advance(100_000);
+  expect((await c.run(tryLock(two, 'cart', { owner: 'ada', ttlSeconds })))?.token).toBe(first.token);
+  await c.advance(ttlSeconds * 1_000 - 500);
+  expect(isFree).toBe(false);
+  expect(await c.run(writes(two, first))).toBe(true);
+  await c.advance(3_000);
+  expect(isFree).toBe(true);
+});
+
+test('is unlocked only by its owner, and leaves nothing behind', async () => {
+  await using it = await fleet();
+  const { c, one, two, keys } = it;
+  await c.run(lock(two, ['b', 'a'], ada));
+  await c.run(lock(one, ['a', 'b'], { ...ada, ttlSeconds: 60 }));
+  expect(await c.run(tryLock(one, 'a', bob))).toBeUndefined();
+  expect(await c.run(unlock(one, ['a', 'b'], { owner: 'bob' }))).toBe(false);
+  expect(await c.run(unlock(one, ['a', 'b'], { owner: 'ada' }))).toBe(true);
+  expect(await c.run(unlock(one, ['a', 'b'], { owner: 'ada' }))).toBe(false);
+  expect(await keys()).toEqual([]);
+  expect(await c.run(two.lease.list())).toEqual([]);
+});
+
+test.each([[['a']], [['a', 'c']], [['a', 'b', 'c']]])('refuses the list %j, which overlaps what the owner holds', async (names) => {
+  await using it = await fleet();
+  const { c, one, two, keys } = it;
+  await c.run(lock(one, ['a', 'b'], ada));
+  const refusal = { code: 'conflict', outcome: 'not-applied', message: expect.stringContaining('the owner ada holds a') };
+  await expect(c.run(lock(two, names, ada))).rejects.toMatchObject(refusal);
+  await expect(c.run(unlock(two, names, { owner: 'ada' }))).rejects.toMatchObject(refusal);
+  expect(await keys()).toHaveLength(2);
+  expect(await c.run(tryLock(two, 'c', ada))).toBeDefined();
+});
+
+test('refuses a waiting list once the owner has got an overlapping one', async () => {
+  await using it = await fleet();
+  const { c, one, two, three } = it;
+  const held = await c.run(lock(three, 'a'));
+  const first = lock(one, ['a', 'b'], ada);
+  await c.advance(100);
+  const second = lock(two, 'a', ada).catch((error: unknown) => error);
+  await c.advance(100);
+  await c.run(held.release());
+  await c.run(first);
+  expect(await c.run(second)).toMatchObject({ code: 'conflict' });
+});
+
+test('gives concurrent calls of one owner one token, even with a stranger between them', async () => {
+  await using it = await fleet();
+  const { c, one, two, three, keys } = it;
+  const free = await c.run(Promise.all([one, two, one, two].map((client, at) => tryLock(client, 'free', { ...ada, ttlSeconds: 60 + at }))));
+  expect(free.map((held) => held?.token)).toEqual(Array(4).fill((await keys())[0]?.createRevision));
+
+  const holder = await c.run(lock(three, 'cart'));
+  const first = lock(one, 'cart', ada);
+  await c.advance(100);
+  const stranger = lock(three, 'cart', bob);
+  await c.advance(100);
+  const second = lock(two, 'cart', { ...ada, timeoutMs: 5_000 });
+  await c.advance(100);
+  await c.run(holder.release());
+  const { token } = await c.run(first);
+  expect((await c.run(second)).token).toBe(token);
+  await c.run(unlock(two, 'cart', { owner: 'ada' }));
+  expect((await c.run(stranger)).token).toBeGreaterThan(token);
+});
+
+test('a waiter that dies blocks the queue for its short lease only, and its owner not at all', async () => {
+  await using it = await fleet();
+  const { c, one, two, three } = it;
+  const holders = await c.run(Promise.all(['a', 'b'].map((name) => lock(three, name))));
+  for (const name of ['a', 'b']) lock(one, name, { ...ada, ttlSeconds: 3_600 }).catch(() => undefined);
+  await c.advance(100);
+  c.crash(one);
+  const calls = [lock(two, 'a', { timeoutMs: 12_000 }), lock(two, 'b', { ...ada, timeoutMs: 1_000 })];
+  await c.advance(100);
+  await c.run(Promise.all(holders.map((held) => held.release())));
+  expect(await c.run(Promise.all(calls))).toHaveLength(2);
+});
+
+test.each([0, 1_000])('names the owner after a wait of %i ms, and leaves the queue', async (timeoutMs) => {
+  await using it = await fleet();
+  const { c, one, two, keys } = it;
+  await c.run(lock(two, 'cart', ada));
+  const timeout = { code: 'lock-timeout', outcome: 'not-applied', details: { holder: { owner: 'ada', value: '' } } };
+  await expect(c.run(lock(one, 'cart', { ...bob, timeoutMs }))).rejects.toMatchObject(timeout);
+  await expect(c.run(lock(one, 'cart', { timeoutMs }))).rejects.toThrow('by the owner ada');
+  expect(await keys()).toHaveLength(1);
+});
+
+test('has ended once one key of its list is deleted', async () => {
+  await using it = await fleet();
+  const { c, one, keys } = it;
+  const { token } = await c.run(lock(one, ['a', 'b'], ada));
+  await c.run(one.delete(prefix('a/')));
+  expect((await c.run(lock(one, ['a', 'b'], ada))).token).toBeGreaterThan(token);
+  await c.run(one.delete(prefix('b/')));
+  expect(await c.run(unlock(one, ['a', 'b'], { owner: 'ada' }))).toBe(false);
+  expect(await keys()).toEqual([]);
+});
+
+test('takes 64 names, and is the same lock through a namespace', async () => {
+  await using it = await fleet();
+  const { c, one, two } = it;
+  const names = Array.from({ length: 64 }, (_, at) => `item-${at}`);
+  const full = names.map((name) => `shop/${name}`);
+  const held = await c.run(lock(one.namespace('shop/'), names, ada));
+  expect((await c.run(lock(two, full, ada))).token).toBe(held.token);
+  expect(await c.run(writes(two, held))).toBe(true);
+  expect(await c.run(unlock(two, full, { owner: 'ada' }))).toBe(true);
+});
+
+test.each([
+  ['no ttlSeconds', [{ owner: 'ada' }], 'ttlSeconds'],
+  ['an owner of undefined', [{ ...ada, owner: undefined }], 'owner must be text'],
+  ['an empty owner', [{ ...ada, owner: '' }], 'owner must be text'],
+  ['a body', [ada, () => 1], 'takes no body'],
+  ['a session', [{ ...ada, session: {} }], 'cannot be combined'],
+  ['a lease', [{ ...ada, lease: {} }], 'cannot be combined'],
+])('refuses %s', async (_, given, message) => {
+  for (const take of [lock, tryLock]) await expect(Reflect.apply(take, undefined, [undefined, 'a', ...given])).rejects.toThrow(message);
+});
+
+test('needs no store with fixed', async () => {
+  expect(await lock(undefined, 'a', { ...ada, fixed: true })).toMatchObject({ owner: 'ada', token: 1n });
+  expect(await tryLock(undefined, 'a', { ...ada, fixed: 'taken' })).toBeUndefined();
+  expect(await unlock(undefined, 'a', { owner: 'ada', fixed: true })).toBe(true);
+});

@@ -1,0 +1,188 @@
+/** Acquires or extends the lock of an owner. See "Locks of an owner" in DESIGN.md. */
+
+import { ConclaveError, del, get, isConclaveError, type KeyValue, key, list, prefix, put } from '@conclave/sdk';
+import { randomLeaseId, within } from '@conclave/sdk/internal';
+import { fixedLease } from '../core/offline.ts';
+import { type Acquired, type Acquisition, awaitRemoval, rejectionOf } from './acquisition.ts';
+import { ttlSecondsDefault } from './contend-options.ts';
+import { enqueue } from './entry.ts';
+import { refuseStray } from './holder.ts';
+import { grant, releaseOwned } from './owned-lease.ts';
+import { type Heads, OwnerClaim, type OwnerEntry, stillThere } from './owner-entry.ts';
+import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
+import { oldestFirst, type TurnRule, type Wake } from './turn.ts';
+import { waitForTurn } from './wait-for-turn.ts';
+import { isTransient, type Waiter, waiterOf } from './waiter.ts';
+
+/** Time for which a call that has timed out or was cancelled still waits for a write that would give it the lock. */
+const graceMs = 1_000;
+
+/** Single call of `lock` or `tryLock` with an owner. */
+export class OwnerCall {
+  readonly #call: Acquisition;
+  readonly #claim: OwnerClaim;
+  readonly #ttlSeconds: number;
+  /** Latest keys that this call has put into the queues. All of them are on one short lease. */
+  #waiter: Waiter | undefined;
+  /** Set while a request of this call may have given the owner the lock, or extended it. */
+  #mayHold = false;
+
+  constructor(call: Acquisition, owner: string, ttlSeconds: number) {
+    this.#call = call;
+    this.#claim = new OwnerClaim(call.target, owner);
+    this.#ttlSeconds = ttlSeconds;
+  }
+
+  /** Resolves with undefined if the call may not wait and the name is taken. */
+  async run(): Promise<Acquired | undefined> {
+    try {
+      for (;;) {
+        const found = await this.#holdIfTurn();
+        if ('waiter' in found) return found;
+        if (!this.#call.mayWait && found.some((head) => head !== undefined)) {
+          const queues = found.map((head) => (head === undefined ? [] : [head]));
+          refuseStray(this.#call.target, queues);
+          return undefined;
+        }
+        await this.#queue();
+      }
+    } catch (error) {
+      throw this.#waiter === undefined || this.#mayHold ? error : await rejectionOf(error, this.#waiter);
+    } finally {
+      if (this.#waiter !== undefined) await awaitRemoval(this.#waiter, releaseOwned(this.#waiter));
+    }
+  }
+
+  /** Returns the lock if the owner holds it or has its turn, and otherwise the heads of the queues. */
+  async #holdIfTurn(): Promise<Acquired | Heads> {
+    const { target, scope, mayWait } = this.#call;
+    const { client, name } = target;
+    const attempt = async (): Promise<Acquired | Heads> => {
+      const heads = await this.#claim.readHeads();
+      const entry = this.#claim.entryIn(heads);
+      this.#mayHold &&= entry !== undefined;
+      if (entry === undefined) return heads;
+      if (!entry.isWhole) await this.#claim.remove(entry);
+      const acquired = entry.isWhole ? await this.#hold(entry) : undefined;
+      if (acquired !== undefined) return acquired;
+      throw new ConclaveError({ code: 'guard-failed', message: `the lock ${name} has changed meanwhile`, outcome: 'not-applied' });
+    };
+    const mayRetry = (error: unknown): boolean =>
+      isConclaveError(error, 'lease-not-found') || (mayWait ? isTransient(error) : isBriefFailure(error));
+    let last: Promise<Acquired | Heads> | undefined;
+    try {
+      return await retryInScope(client, scope, () => (last = attempt()), mayRetry);
+    } catch (error) {
+      const late = this.#mayHold ? await within(client.runtime, graceMs, last).catch(() => undefined) : undefined;
+      if (late !== undefined && 'waiter' in late) return late;
+      if (!this.#mayHold || !isConclaveError(error)) throw error;
+      const message = `${error.message}. The owner ${this.#claim.owner} may hold the lock: repeat the call, or unlock it`;
+      throw new ConclaveError({ code: error.code, message, outcome: 'unknown', details: error.details, cause: error });
+    }
+  }
+
+  /** Makes the entry last for `ttlSeconds` from now. Returns undefined if it has ended, or another call has moved it. */
+  async #hold(entry: OwnerEntry): Promise<Acquired | undefined> {
+    const { target, scope } = this.#call;
+    const { client } = target;
+    const [first] = entry.kvs;
+    const mustMove = !entry.isHeld || entry.ttlSeconds !== this.#ttlSeconds;
+    const lease = mustMove ? await this.#move(entry) : first.lease;
+    if (lease === undefined) return undefined;
+    if (!mustMove) scope.throwIfEnded();
+    this.#mayHold = true;
+    if (!(await client.lease.renewById(lease, this.#ttlSeconds))) return undefined;
+    // The write of an extension makes a delayed move of an earlier call fail.
+    const { succeeded, revision } = await client
+      .txn()
+      .if(...stillThere(entry.kvs), key(first.key).lease.equals(lease))
+      .then(...(mustMove ? [] : [put(first.key, first.value, { lease })]))
+      .commit();
+    if (!succeeded) return undefined;
+    const keys = entry.kvs.map((kv) => kv.key);
+    return { waiter: { ...waiterOf(target, fixedLease(), false), key: first.key, keys, token: first.createRevision }, revision };
+  }
+
+  /** Moves the keys to a lease of `ttlSeconds`, and returns its id. Returns undefined if they were written since they were read. */
+  async #move({ kvs, isHeld, ttlSeconds: storedSeconds }: OwnerEntry): Promise<bigint | undefined> {
+    const { target, scope } = this.#call;
+    const { client } = target;
+    const [first] = kvs;
+    const ttlSeconds = this.#ttlSeconds;
+    const isNamed = !isHeld && storedSeconds === ttlSeconds;
+    const lease = isNamed ? BigInt(`0x${first.key.slice(first.key.lastIndexOf('/') + 1)}`) : randomLeaseId(client.runtime);
+    await client.lease.grantById(lease, ttlSeconds);
+    scope.throwIfEnded();
+    this.#mayHold = true;
+    const value = JSON.stringify({ ...JSON.parse(first.value), ttlSeconds, isHeld: true });
+    const result = await client
+      .txn()
+      .if(...kvs.map((kv) => key(kv.key).modRevision.equals(kv.modRevision)))
+      .then(...kvs.map((kv) => put(kv.key, value, { lease })))
+      .else(get(first.key))
+      .commit();
+    // A lease without keys blocks nobody, so it may also be left to expire.
+    const discard = (id: bigint): Promise<void> => client.lease.revoke(id).catch(() => undefined);
+    if (result.succeeded && isHeld) void discard(first.lease);
+    if (!result.succeeded && result.responses[0]?.lease !== lease) void discard(lease);
+    return result.succeeded ? lease : undefined;
+  }
+
+  /** Puts keys into the queues, and waits until the heads are worth reading again. */
+  async #queue(): Promise<void> {
+    const { target, scope, mayWait } = this.#call;
+    const { client } = target;
+    let waiter = this.#waiter ?? waiterOf(target, await grant(this.#call, ttlSecondsDefault), false);
+    const { lease } = waiter;
+    if (this.#waiter === undefined) scope.endWith(lease);
+    const rule = ownerRule(this.#claim);
+    const value = this.#claim.value(this.#ttlSeconds);
+    this.#waiter = waiter;
+    // Each attempt has other keys. A repeat with the same ones could name a lease that an unlock is about to revoke.
+    const enter = () => {
+      waiter = waiterOf(target, lease, false, randomLeaseId(client.runtime));
+      this.#waiter = waiter;
+      return enqueue({ waiter, value, isRepeat: false }, rule);
+    };
+    const entry = await retryInScope(client, scope, enter, (error) => isTransient(error) || isConclaveError(error, 'lease-in-use'));
+    waiter.token = entry.token;
+    try {
+      await waitForTurn(waiter, entry, { rule, scope, mayWait, target });
+    } catch (error) {
+      scope.throwIfEnded();
+      if (!isConclaveError(error, 'lock-lost')) throw error;
+      // Another call of the owner may have taken and unlocked these keys. Any that are left would block the next attempt.
+      const deletion = () =>
+        client
+          .txn()
+          .then(...waiter.keys.map((own) => del(own)))
+          .commit();
+      await retryInScope(client, scope, deletion);
+    }
+  }
+}
+
+/**
+ * Ends the wait when the waiter is the oldest, or an older entry of its owner is. It therefore also watches the oldest entry of the owner
+ * in each queue, and the key before that.
+ */
+function ownerRule(claim: OwnerClaim): TurnRule {
+  const sort = { by: 'createRevision', order: 'descend' } as const;
+  return {
+    reads: (queues, before) =>
+      queues.map((queue) => list(prefix(`${queue}/`), before === undefined ? { sort } : { sort, maxCreateRevision: before - 1n })),
+    judge(queues, found) {
+      const wait = oldestFirst.judge(queues, found);
+      if (wait === undefined || claim.entryIn(found.map((older) => older.at(-1))) !== undefined) return undefined;
+      const watched = new Map<bigint, Wake>();
+      const watch = (kv: KeyValue | undefined, onPut: boolean): unknown => kv && watched.set(kv.createRevision, { keys: kv.key, onPut });
+      for (const older of found) {
+        const at = older.findLastIndex((kv) => claim.isOwn(kv));
+        if (at < 0) continue;
+        watch(older[at], true);
+        watch(older[at + 1], false);
+      }
+      return { ...wait, wakes: [...wait.wakes, ...watched.values()] };
+    },
+  };
+}

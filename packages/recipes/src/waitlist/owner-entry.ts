@@ -1,0 +1,93 @@
+/** Keys of a lock that belongs to an owner. See "Locks of an owner" in DESIGN.md. */
+
+import { createHash } from 'node:crypto';
+import { type Comparison, ConclaveError, del, type KeyValue, key, list, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { askerFields, type Ownership, ownershipIn } from './holder.ts';
+import { fullName } from './nesting.ts';
+import type { Target } from './target.ts';
+
+/** Oldest key of each queue of a lock; undefined for an empty queue. */
+export type Heads = readonly (KeyValue | undefined)[];
+
+/** Keys that an owner has at the heads of the queues. */
+export interface OwnerEntry extends Ownership {
+  readonly kvs: readonly [KeyValue, ...KeyValue[]];
+  /** False if somebody has deleted one of the keys of a held lock. The others then only block their queues. */
+  readonly isWhole: boolean;
+}
+
+/** Lock as one owner asks for it. */
+export class OwnerClaim {
+  readonly client: Namespace;
+  readonly name: string;
+  readonly queues: readonly string[];
+  readonly owner: string;
+  /** Digest of the list of names. The list itself would make the keys of 64 names too large for one request. */
+  readonly #names: string;
+
+  constructor({ client, name, queues = [name] }: Omit<Target, 'kind'>, owner: string) {
+    this.client = client;
+    this.name = name;
+    this.queues = queues;
+    this.owner = owner;
+    const names = queues.map((queue) => fullName(client, queue)).sort();
+    this.#names = createHash('sha256').update(JSON.stringify(names)).digest('base64url').slice(0, 16);
+  }
+
+  /** Returns the value of a key that waits. */
+  value(ttlSeconds: number): string {
+    const ownership: Ownership = { owner: this.owner, names: this.#names, ttlSeconds, isHeld: false };
+    return `{"kind":"lock"${askerFields(this.client)},${JSON.stringify(ownership).slice(1)}`;
+  }
+
+  isOwn(kv: KeyValue | undefined): kv is KeyValue {
+    return kv !== undefined && ownershipIn(kv.value)?.owner === this.owner;
+  }
+
+  async readHeads(options?: RequestOptions): Promise<Heads> {
+    const reads = this.queues.map((queue) => list(prefix(`${queue}/`), { sort: { by: 'createRevision' }, limit: 1 }));
+    const { responses } = await this.client
+      .txn()
+      .then(...reads)
+      .commit(options);
+    return responses.map(({ kvs }) => kvs[0]);
+  }
+
+  /**
+   * Returns the owner's keys if it holds the lock, or if it is its turn.
+   *
+   * @throws ConclaveError `conflict` if it holds one of the names as part of another list
+   */
+  entryIn(heads: Heads): OwnerEntry | undefined {
+    const own = heads.filter((head) => this.isOwn(head)).map((kv) => ({ kv, ...(ownershipIn(kv.value) as Ownership) }));
+    const other = own.find(({ isHeld, names }) => isHeld && names !== this.#names);
+    if (other !== undefined) throw this.#overlapError(other.kv);
+    const first = own.find(({ isHeld }) => isHeld) ?? own[0];
+    if (first?.names !== this.#names) return undefined;
+    const { kv, ...ownership } = first;
+    const rest = own.flatMap((one) => (one !== first && one.kv.createRevision === kv.createRevision ? one.kv : []));
+    const isWhole = rest.length === heads.length - 1;
+    return isWhole || ownership.isHeld ? { ...ownership, kvs: [kv, ...rest], isWhole } : undefined;
+  }
+
+  /** Deletes the keys of an entry. Returns false if it had ended before. */
+  async remove({ kvs }: OwnerEntry, options?: RequestOptions): Promise<boolean> {
+    const { succeeded } = await this.client
+      .txn()
+      .if(...stillThere(kvs))
+      .then(...kvs.map((kv) => del(kv.key)))
+      .commit(options);
+    return succeeded;
+  }
+
+  #overlapError(held: KeyValue): ConclaveError {
+    const { name, owner } = this;
+    const taken = held.key.slice(0, held.key.lastIndexOf('/'));
+    const message = `the owner ${owner} holds ${taken} as a lock whose names differ from ${name}, so nothing was changed: pass the names with which it was taken, or unlock those first`;
+    return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { name, owner, key: held.key } });
+  }
+}
+
+export function stillThere(kvs: readonly KeyValue[]): Comparison[] {
+  return kvs.map((kv) => key(kv.key).createRevision.equals(kv.createRevision));
+}
