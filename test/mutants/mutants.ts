@@ -4,6 +4,7 @@ import { counterMutants } from './counter-mutants.ts';
 import { indexMutants } from './index-mutants.ts';
 import { jobMutants } from './job-mutants.ts';
 import type { Mutant } from './mutant.ts';
+import { ownerLockMutants } from './owner-lock-mutants.ts';
 import { queueMutants } from './queue-mutants.ts';
 import { raftMutants } from './raft-mutants.ts';
 import { rateLimitMutants } from './rate-limit-mutants.ts';
@@ -18,6 +19,7 @@ export const mutants: readonly Mutant[] = [
   ...serverMutants,
   ...indexMutants,
   ...clientMutants,
+  ...ownerLockMutants,
   ...barrierMutants,
   ...counterMutants,
   ...rateLimitMutants,

@@ -3,7 +3,7 @@
 import { once } from 'node:events';
 import { lead, lock } from '@conclave/recipes';
 import { queue, shards } from '@conclave/recipes/kit';
-import { isConclaveError, prefix } from '@conclave/sdk';
+import { isConclaveError, prefix, put } from '@conclave/sdk';
 import { describe, expect, test } from 'vitest';
 import { type Fault, VirtualPage } from './virtual-page.ts';
 
@@ -336,6 +336,22 @@ pattern('a guarded write under a lock succeeds or rejects, and the lock becomes 
   const balance = (await page.other.get('cart/balances/42'))?.value;
   if (error === undefined) expect([balance, page.printed]).toEqual(['100', ['true']]);
   expect(await valuesBelow(page, 'cart/accounts/')).toEqual({});
+});
+
+pattern('a checkout pays only under its first reservation, and frees the order', async (page, fault) => {
+  const given = { lock, put };
+  page.arm();
+  const { error } = await page.run(guide('locks'), 'async function reserve', { given }).then(
+    () => ({ error: undefined }),
+    (caught: unknown) => ({ error: caught }),
+  );
+  const { token } = await lock(page.other, 'cart/orders/42', { owner: 'checkout-8', ttlSeconds: 600, timeoutMs: 2 * recoveryMs });
+  await page.sleep(recoveryMs);
+  const payment = await page.other.get('cart/payments/42');
+  if (error === undefined) expect(payment?.value).toBe('checkout-7');
+  if (fault === undefined) expect(error).toBeUndefined();
+  expect(payment?.modRevision ?? 0n).toBeLessThan(token);
+  expect(Object.values(await valuesBelow(page, 'cart/orders/'))).toEqual([expect.stringContaining('checkout-8')]);
 });
 
 pattern('a queue runs its item at least once', async (page) => {

@@ -1,7 +1,7 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { Election, Lock } from '@conclave/protocol';
-import { campaign, leader, lock, tryLock } from '@conclave/recipes';
+import { campaign, leader, lock, tryLock, unlock } from '@conclave/recipes';
 import { readLock } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
@@ -94,6 +94,28 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
       const held = await within('the lock', waiting);
       expect(held.isHeld).toBe(true);
       await held.release();
+    });
+
+    it('the lock of an owner shares its queue with etcdctl lock, and ends by unlock or by its time', async () => {
+      const owner = { owner: 'checkout', ttlSeconds: 600 };
+      const first = etcdctl('lock', mine);
+      await first.prints(`${mine}/`);
+      expect(await tryLock(client, mine, owner)).toBeUndefined();
+      const calls = Promise.all([lock(client, mine, owner), lock(client, mine, owner)]);
+      await contenders(3);
+      const second = etcdctl('lock', mine);
+      await contenders(4);
+      await first.interrupt();
+      const [one, other] = await within('the lock', calls);
+      expect(other.token).toBe(one.token);
+      expect((await lock(client, mine, { ...owner, ttlSeconds: 900 })).token).toBe(one.token);
+      expect(second.output).toBe('');
+      expect(await unlock(client, mine, { owner: 'checkout' })).toBe(true);
+      await second.prints(`${mine}/`);
+      await second.interrupt();
+      await lock(client, mine, { ...owner, ttlSeconds: 2 });
+      await etcdctl('lock', mine).prints(`${mine}/`);
+      expect(await unlock(client, mine, { owner: 'checkout' })).toBe(false);
     });
 
     it('the operations list the locks and elections of etcdctl, and release its lock for a waiter', async () => {

@@ -6,6 +6,7 @@ import { operations } from '@conclave/recipes/operations';
 import { connect, type Middleware } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import { expect, test } from 'vitest';
+import { lastRelease } from '../versions.ts';
 import { loadRecipes, type RecipesRelease, recipeReleases } from './release.ts';
 
 test.for(recipeReleases)('processes of %s and of today hold a lock one at a time', async (commit, { skip }) => {
@@ -51,6 +52,29 @@ test.for(recipeReleases)(
     expect((await earlier.leader(old, 'boss'))?.value).toBe('new');
   },
 );
+
+test('the lock of an owner shares its queue with processes of the last release', async ({ skip }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  const tokens: bigint[] = [];
+  let holders = 0;
+  const body = async ({ token }: Pick<today.Lock, 'token'>): Promise<void> => {
+    expect(++holders).toBe(1);
+    tokens.push(token);
+    await client.put('work', `${token}`);
+    holders--;
+  };
+  const checkOut = async (owner: string): Promise<void> => {
+    await today.lock(client, 'shared', { owner, ttlSeconds: 600 });
+    await body(await today.lock(client, 'shared', { owner, ttlSeconds: 900 }));
+    expect(await today.unlock(client, 'shared', { owner })).toBe(true);
+  };
+  await Promise.all(Array.from({ length: 20 }, (_, at) => [earlier.lock(old, 'shared', body), checkOut(`checkout-${at}`)]).flat());
+  expect(tokens).toHaveLength(40);
+  expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
+});
 
 test.for(recipeReleases)('an uncontended lock makes two calls where %s made three', async (commit, { skip }) => {
   const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);

@@ -1,4 +1,4 @@
-import { campaign, config, flags, type Held, lead, lock, once, register, schedule, tryLock } from '@conclave/recipes';
+import { campaign, config, flags, type Held, lead, lock, once, register, schedule, tryLock, unlock } from '@conclave/recipes';
 import { barrier, counter, ids, latch, queue, rateLimit, readLock, semaphore, shards, writeLock } from '@conclave/recipes/kit';
 import { runCoordinator } from '@conclave/recipes/node-cron';
 import { operations } from '@conclave/recipes/operations';
@@ -122,6 +122,17 @@ const turns: readonly Scenario[] = [
       await run.step(() => lock(run.client, 'kept', { ttlSeconds }));
     },
     probe: probeLock,
+  },
+  {
+    name: 'a lock of an owner',
+    async play(run) {
+      const owner = 'checkout';
+      const take = async (seconds: number): Promise<unknown> => await lock(run.client, ['a', 'b'], { owner, ttlSeconds: seconds });
+      for (const seconds of [ttlSeconds, ttlSeconds, ttlSeconds + 1]) await run.step(() => take(seconds));
+      await run.step(() => unlock(run.client, ['a', 'b'], { owner }));
+    },
+    // The lock rightly outlives a client that ends.
+    probe: (other) => lock(other, ['a', 'b'], { timeoutMs: 15_000 }, async () => undefined),
   },
   {
     name: 'a lock that another client holds',

@@ -4,6 +4,7 @@ import { lateHoldersCheck } from '../faults/late-holders.ts';
 import type { World } from '../world/world.ts';
 import { barrierCheck, latchCheck } from './barrier.ts';
 import { counterCheck, idsCheck } from './counter.ts';
+import { OwnerLocksCheck } from './owner-locks.ts';
 import { QueueCheck } from './queue.ts';
 import { rateLimitCheck } from './rate-limit.ts';
 import type { RecipeCheck } from './recipe-check.ts';
@@ -14,6 +15,7 @@ import { readWriteCheck, semaphoreCheck, severalNamesCheck } from './turns.ts';
 /** Specifications of the recipes of the kit, and other workloads, by the name for `--recipe`. */
 export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck>> = {
   'several-names': severalNamesCheck,
+  'owner-locks': (world) => new OwnerLocksCheck(world),
   'read-write': readWriteCheck,
   semaphore: semaphoreCheck,
   barrier: barrierCheck,

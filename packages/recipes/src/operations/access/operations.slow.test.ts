@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { aborted } from 'node:util';
-import { campaign, config, discover, flags, lead, lock, observe, once, register, rollout, schedule } from '@conclave/recipes';
+import { campaign, config, discover, flags, lead, lock, observe, once, register, rollout, schedule, unlock } from '@conclave/recipes';
 import { barrier, counter, ids, latch, queue, rateLimit, readLock, semaphore, shards, writeLock } from '@conclave/recipes/kit';
 import { runCoordinator } from '@conclave/recipes/node-cron';
 import { type AccessOptions, operations } from '@conclave/recipes/operations';
@@ -21,6 +21,12 @@ const denied = { code: 'permission-denied' };
 /** Uses of the recipes that take a name. Each ends by itself. */
 const uses: Record<string, (client: Namespace, name: string) => Promise<unknown>> = {
   lock: (client, name) => lock(client, name, nothing),
+  async 'lock with an owner'(client, name) {
+    const tokens = new Set<bigint>();
+    for (const ttlSeconds of [600, 600, 900]) tokens.add((await lock(client, name, { owner: 'checkout', ttlSeconds })).token);
+    expect(tokens.size).toBe(1);
+    expect(await unlock(client, name, { owner: 'checkout' })).toBe(true);
+  },
   readLock: (client, name) => readLock(client, name, nothing),
   writeLock: (client, name) => writeLock(client, name, nothing),
   async lead(client, name) {
