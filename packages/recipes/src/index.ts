@@ -16,7 +16,7 @@ export type { Problem } from './core/listings/listing.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
 export type { LeadHealthCheck, LeadHealthOptions } from './election/candidate-health.ts';
 export { type LeadBody, type LeadOptions, lead } from './election/lead.ts';
-export { type CampaignOptions, campaign, type Leadership } from './election/leadership.ts';
+export { type CampaignOptions, campaign, type Leadership, type TryCampaignOptions, tryCampaign } from './election/leadership.ts';
 export { type Leader, leader, observe } from './election/observe.ts';
 export type { FlagDefaults, FlagName, FlagValue, PlainFlag } from './flags/definition/declaration.ts';
 export type { FlagContext, FlagDefinition } from './flags/definition/flag-definition.ts';

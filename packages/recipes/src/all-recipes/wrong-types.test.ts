@@ -34,6 +34,7 @@ const calls: Record<string, (client: Client, name: string) => Call | Promise<Cal
   lock: (client, name) => [recipes.lock, client, name, turn, body],
   tryLock: (client, name) => [recipes.tryLock, client, name, {}, body],
   readLock: (client, name) => [kit.readLock, client, name, {}, body],
+  tryCampaign: (client, name) => [recipes.tryCampaign, client, name, unset('value')],
   campaign: (client, name) => [recipes.campaign, client, name, unset('value')],
   lead: (client, name) => [recipes.lead, client, name, unset('value session'), body],
   leader: (client, name) => [recipes.leader, client, name, {}],

@@ -1,4 +1,4 @@
-import { campaign, type Leader, type Leadership, lead, leader, observe } from '@conclave/recipes';
+import { campaign, type Leader, type Leadership, lead, leader, observe, tryCampaign } from '@conclave/recipes';
 import { type Client, prefix } from '@conclave/sdk';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
@@ -16,6 +16,34 @@ onEveryTarget('elections', (target) => {
   const candidates = async (count: number): Promise<void> => {
     await eventually(`${count} candidates`, async () => (await client.list(prefix(`${mine}/`))).count === count);
   };
+
+  it('tryCampaign leads a free election, and candidates wait for it', async () => {
+    const first = await tryCampaign(client, mine, { value: 'one' });
+    expect(await leader(client, mine)).toMatchObject({ value: 'one', token: first?.token });
+    await first?.proclaim('ready');
+    const second = campaign(client, mine);
+    await candidates(2);
+    await first?.resign();
+    await (await second).resign();
+  });
+
+  it('tryCampaign returns undefined beside a leader, and leaves no candidate', async () => {
+    await using first = await campaign(client, mine);
+    await using lease = await client.lease.grant({ ttlSeconds: 10 });
+    expect(await tryCampaign(client, mine)).toBeUndefined();
+    expect(await tryCampaign(client, mine, { lease })).toBeUndefined();
+    expect((await client.list(prefix(`${mine}/`))).kvs.map(({ key }) => key)).toEqual([first.key]);
+  });
+
+  it('tryCampaign needs no client with fixed', async () => {
+    expect((await tryCampaign(undefined, mine, { fixed: true }))?.isHeld).toBe(true);
+    expect(await tryCampaign(undefined, mine, { fixed: 'taken' })).toBeUndefined();
+  });
+
+  it('tryCampaign refuses a timeout and a body', async () => {
+    for (const given of [{ timeoutMs: 5 }, () => undefined])
+      await expect(tryCampaign(client, mine, given as never)).rejects.toMatchObject({ code: 'invalid-argument' });
+  });
 
   it('elects candidates in order of arrival', async () => {
     const first = await campaign(client, mine, { value: 'one' });

@@ -3,8 +3,8 @@ import { optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { anything, OptionTable } from '../core/options.ts';
-import { contend, type GivenTarget } from '../waitlist/contend.ts';
-import { type ContendOptions, contendRules, type FixedTurnOptions } from '../waitlist/contend-options.ts';
+import { contend, type GivenTarget, tryContend } from '../waitlist/contend.ts';
+import { type ContendOptions, contendRules, type FixedTurnOptions, tryRules } from '../waitlist/contend-options.ts';
 import { Held } from '../waitlist/held.ts';
 import { electionKind } from '../waitlist/kind.ts';
 import type { Target } from '../waitlist/target.ts';
@@ -16,6 +16,9 @@ export interface CampaignOptions extends ContendOptions, FixedTurnOptions {
   readonly value?: Value | undefined;
 }
 
+export type TryCampaignOptions = Omit<CampaignOptions, 'timeoutMs'>;
+
+const tryCampaignOptions = new OptionTable<TryCampaignOptions>('tryCampaign', { ...tryRules, value: anything });
 const campaignOptions = new OptionTable<CampaignOptions>('campaign', { ...contendRules, value: anything });
 
 /**
@@ -83,8 +86,35 @@ export class Leadership extends Held {
  * ```
  */
 export function campaign(client: Namespace | undefined, name: string, options?: CampaignOptions): Promise<Leadership> {
+  return quietAtClose(elect(targetOf(client, name), options));
+}
+
+/**
+ * Becomes the leader of the election `name` if it has no leader and no waiting candidate. Otherwise returns undefined, and does not
+ * stay in the election.
+ *
+ * @throws ConclaveError `cancelled`, `unavailable`, `deadline-exceeded`, `lease-in-use`, `conflict` for data below `<name>/`
+ * @example
+ * ```ts
+ * const leadership = await tryCampaign(client, 'scheduler', { value: 'web-1' });
+ * console.log(leadership === undefined ? 'follows' : 'leads');
+ * await leadership?.resign();
+ * ```
+ */
+export function tryCampaign(client: Namespace | undefined, name: string, options?: TryCampaignOptions): Promise<Leadership | undefined> {
+  return quietAtClose(tryToElect(targetOf(client, name), options));
+}
+
+function targetOf(client: Namespace | undefined, name: string): Omit<GivenTarget, 'kind'> {
   const onEntered: Target['onEntered'] = (lease, token) => nameCandidate(client as Namespace, String(name), { lease, token });
-  return quietAtClose(elect({ client, name, onEntered }, options));
+  return { client, name, onEntered };
+}
+
+async function tryToElect(target: Omit<GivenTarget, 'kind'>, options: TryCampaignOptions | undefined): Promise<Leadership | undefined> {
+  const { options: given, body } = optionsAndBody(tryCampaignOptions, [options]);
+  if (body !== undefined) throw invalidArgument('tryCampaign returns the leadership and does not run a function: use lead for that');
+  const acquired = await tryContend({ ...target, kind: electionKind }, given.value ?? '', given);
+  return acquired && new Leadership(acquired.waiter, acquired.revision);
 }
 
 export async function elect(target: Omit<GivenTarget, 'kind'>, options: CampaignOptions | undefined): Promise<Leadership> {
