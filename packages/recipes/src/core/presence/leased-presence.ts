@@ -36,6 +36,8 @@ export class LeasedPresence {
   readonly #presence: Presence;
   #shared: SharedLease | undefined;
   #stopped: Promise<void> | undefined;
+  /** Resolves when the first write of the stop has ended, however long that takes. */
+  stopWritten: Promise<void> = Promise.resolve();
 
   constructor(client: Namespace, keys: PresenceKeys, ttlSeconds: number) {
     this.#client = client;
@@ -68,8 +70,9 @@ export class LeasedPresence {
     if (shared === undefined) return this.#stopped ?? Promise.resolve();
     this.#shared = undefined;
     const stopped = this.#presence.stop();
-    // A borrowed lease outlives the stop and would keep the mark, so a failed stop is repeated.
-    void stopped.then(() => this.#presence.completeStop(() => shared.hasLender));
+    this.stopWritten = stopped;
+    // A lease that is borrowed or has other users outlives the stop and would keep the mark, so a failed stop is repeated.
+    void stopped.then(() => this.#presence.completeStop(() => shared.hasLender || shared.hasUsers));
     this.#stopped = waitBriefly(this.#client, Promise.all([stopped, shared.remove(this.#presence)]));
     return this.#stopped;
   }
@@ -100,6 +103,10 @@ class SharedLease {
   /** Whether the session whose lease was borrowed last still lends it. */
   get hasLender(): boolean {
     return this.#lender !== undefined && lenders.get(this.#client)?.has(this.#lender) === true;
+  }
+
+  get hasUsers(): boolean {
+    return this.#users.size > 0;
   }
 
   add(user: Presence): void {
