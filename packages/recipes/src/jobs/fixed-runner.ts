@@ -31,6 +31,10 @@ export class FixedRunner implements Runner {
     return this.#working;
   }
 
+  async forget(): Promise<void> {
+    this.#runs = [];
+  }
+
   async runs(): Promise<readonly JobRun[]> {
     return this.#runs;
   }

@@ -16,6 +16,7 @@ import type { LocalJob } from './local-job.ts';
 import { isSamePattern } from './pattern.ts';
 import { PatternHistory } from './pattern-history.ts';
 import { Planner } from './planner.ts';
+import { Removal } from './removal.ts';
 import { isoOf, type JobRun } from './run.ts';
 import { type Command, initialState, type Runner, type ScheduleIssue, type ScheduleState } from './runner.ts';
 import { activeRun, expectedAt, isFailing, overdueMs, runsOf, type StoredJob, storedJob } from './stored-job.ts';
@@ -166,6 +167,10 @@ export class FleetRunner implements Runner {
     await Promise.all([this.#affinity.leave(), this.#presence.stop()]);
   }
 
+  forget(isReopened: () => boolean): Promise<void> {
+    return new Removal({ job: this.#job, stopWritten: this.#presence.stopWritten, isReopened }).start();
+  }
+
   async runs(): Promise<readonly JobRun[]> {
     const reading = await this.#store.readFully().catch(async (error: unknown) => {
       // The start has not yet found out which keys the user may read.
@@ -199,8 +204,11 @@ export class FleetRunner implements Runner {
     const options = { signal: this.#job.lifetime.signal, deadlineMs };
     const reading = await this.#store.open(options);
     this.#warnOfInvalid(reading);
+    this.#planner.noteKeys(reading);
     if (!this.#hasStarted) this.#planner.start(reading, await this.#hasOlderProcess(reading, options));
-    await this.#store.register(reading, this.#hasStarted ? this.#planner.since : this.#planner.startedAt, options);
+    const registeredAt = await this.#store.register(reading, this.#hasStarted ? this.#planner.since : this.#planner.startedAt, options);
+    // Without the definition, a removal looks like a deleted record, after which the job must go on.
+    if (this.#store.limitedBy === undefined) this.#planner.noteStored(registeredAt);
     this.#hasStarted = true;
     if (this.#sync.name === 'reading') this.#sync.isOpen = true;
     else this.#sync = { name: 'current' };
@@ -254,8 +262,9 @@ export class FleetRunner implements Runner {
     reads.isRepeated = false;
     try {
       const reading = await this.#copy.replace(() => (wasOpen ? this.#store.read({ signal }) : this.#open(undefined)));
+      if (wasOpen) this.#planner.noteKeys(reading);
       // A job that was removed while it runs must stay visible, so that it can be paused.
-      if (wasOpen && !reading.kvs.has(this.#keys.definition)) await this.#store.restoreDefinition(reading, { signal });
+      if (wasOpen && !reading.kvs.has(this.#keys.definition)) await this.#restore(reading);
       reads.ownChanges -= ownChanges;
       if (reads.ownChanges === 0) this.#onRead(reading);
     } catch (error) {
@@ -264,6 +273,11 @@ export class FleetRunner implements Runner {
       this.#updateState();
       throw error;
     }
+  }
+
+  async #restore(reading: Reading): Promise<void> {
+    const revision = await this.#store.restoreDefinition(reading, { signal: this.#job.lifetime.signal });
+    if (revision !== undefined) this.#planner.noteStored(revision);
   }
 
   #onRead({ kvs, revision }: Reading): void {

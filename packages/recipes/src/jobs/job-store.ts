@@ -119,8 +119,8 @@ export class JobStore {
     return this.#read(this.#lists(true), [], options);
   }
 
-  /** Stores the definition if it differs, and a new record if there is no valid one. */
-  async register(job: StoredJob, since: number, options: RequestOptions): Promise<void> {
+  /** Stores the definition if it differs, and a new record if there is no valid one. Resolves with a revision at which both exist. */
+  async register(job: Reading, since: number, options: RequestOptions): Promise<bigint> {
     const { client, keys } = this.#init;
     const writes = this.#definitionWrites(job);
     if (job.record === undefined) {
@@ -131,11 +131,12 @@ export class JobStore {
           .then(put(keys.record, writeRecord({ ...emptyRecord(since), hasMark: this.#init.hasMark() })), ...forget),
       );
     }
-    if (writes.length > 0)
-      await client
-        .txn()
-        .then(...writes)
-        .commit(options);
+    if (writes.length === 0) return job.revision;
+    const { revision } = await client
+      .txn()
+      .then(...writes)
+      .commit(options);
+    return revision;
   }
 
   /**
@@ -201,11 +202,15 @@ export class JobStore {
     };
   }
 
-  /** Makes this process the first one for the job. Resolves with the revision; with undefined if another process was faster. */
+  /** Makes this process the first one for the job. Resolves with the revision; with undefined if another process was faster, or the job was removed. */
   async claimFirst(job: StoredJob, options: RequestOptions): Promise<bigint | undefined> {
     const { client, keys } = this.#init;
     const claim = put(keys.first, `${this.#init.rank()}`);
-    const { succeeded, revision } = await client.txn().if(unchanged(job, keys.first)).then(claim).commit(options);
+    const { succeeded, revision } = await client
+      .txn()
+      .if(unchanged(job, keys.first), key(keys.definition).exists())
+      .then(claim)
+      .commit(options);
     return succeeded ? revision : undefined;
   }
 
@@ -244,15 +249,16 @@ export class JobStore {
     return { ...job, revision, problems };
   }
 
-  /** Stores the definition of this process again, unless its key has changed since the reading. */
-  async restoreDefinition(job: StoredJob, options: RequestOptions): Promise<void> {
+  /** Stores the definition of this process again, unless its key has changed since the reading. Returns the revision of a write. */
+  async restoreDefinition(job: StoredJob, options: RequestOptions): Promise<bigint | undefined> {
     const { client } = this.#init;
     const writes = this.#definitionWrites(job);
-    if (writes.length > 0)
-      await client
-        .txn()
-        .then(...writes)
-        .commit(options);
+    if (writes.length === 0) return undefined;
+    const { revision } = await client
+      .txn()
+      .then(...writes)
+      .commit(options);
+    return revision;
   }
 
   #definitionWrites(job: StoredJob): Operation[] {

@@ -1,5 +1,7 @@
 import { invalidArgument } from '../core/errors.ts';
 import { later } from '../core/time.ts';
+import type { Reading } from './job-store.ts';
+import { keysOf } from './layout.ts';
 import type { LocalJob } from './local-job.ts';
 import type { MissedTime, PatternHistory } from './pattern-history.ts';
 import { isoOf, type JobRun } from './run.ts';
@@ -47,6 +49,8 @@ export class Planner {
   #resumed: { readonly stored: number | undefined; readonly at: number } = { stored: undefined, at: 0 };
   /** Set when the stored record is ahead of this clock. Tells whether the record has stayed unchanged for a whole period. */
   #ahead: { readonly newest: string; isAbandoned: boolean; readonly cancel: () => void } | undefined;
+  /** Revision of the latest read or registration; 0 before the start. Keys that were created later belong to a new job. */
+  #storedAt = 0n;
   /** Cache of `nextGapMs`, which is needed for each event. A pattern is slow to evaluate. */
   #nextGap: { readonly after: number; readonly ms: number } | undefined;
 
@@ -120,6 +124,24 @@ export class Planner {
     if (gapMs < rarePeriodMs) return;
     const text = "skips a run, because no process was running. Set missed: 'last' to make up for such a run, or 'skip' to accept it";
     this.#job.warn('CONCLAVE_JOB_SKIPPED', text, `it was due at ${isoOf(time)}`);
+  }
+
+  /** Notes that the job was in the store at a revision. */
+  noteStored(revision: bigint): void {
+    if (revision > this.#storedAt) this.#storedAt = revision;
+  }
+
+  /** Leaves out the times up to now if the job was removed since the last read. Another process may have run them before that. */
+  noteKeys({ kvs, revision }: Reading): void {
+    const { record, definition } = keysOf(this.#job.name);
+    const created = [record, definition].flatMap((key) => kvs.get(key)?.createRevision ?? []);
+    if (this.#storedAt === 0n || revision < this.#storedAt) return;
+    if (created.every((createdAt) => createdAt > this.#storedAt)) {
+      this.readClock();
+      this.#handled = this.#due;
+      this.#quietUntil = this.#clockReadAt;
+    }
+    this.#storedAt = revision;
   }
 
   /** Notes the scheduled times that have passed since the clock was last read. */

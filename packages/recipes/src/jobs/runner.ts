@@ -33,6 +33,12 @@ export interface Runner {
   start(): Promise<void>;
   /** Resolves when nothing is running, after the job was closed. */
   stopped(): Promise<void>;
+  /**
+   * Removes the stopped job from the store, unless another process has it.
+   *
+   * @param isReopened - returns whether the client has a new schedule of this name
+   */
+  forget(isReopened: () => boolean): Promise<void>;
   /** Returns the latest runs, newest first. */
   runs(): Promise<readonly JobRun[]>;
   /** Applies a command. Resolves with the revision of the change. */

@@ -1,12 +1,12 @@
 import type { Feed, Namespace } from '@conclave/sdk';
 import { notGenerator, sharedByCopies } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
-import { quietAtClose } from '../core/closing.ts';
+import { quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { offlineClient } from '../core/offline.ts';
 import type { Changed, ChangeOptions } from '../core/operator.ts';
-import { anything, OptionTable } from '../core/options.ts';
+import { anything, OptionTable, rule } from '../core/options.ts';
 import { fullName } from '../waitlist/nesting.ts';
 import { commandOf, type RunOptions } from './control.ts';
 import { FixedRunner } from './fixed-runner.ts';
@@ -14,6 +14,7 @@ import { FleetRunner } from './fleet-runner.ts';
 import { keysOf } from './layout.ts';
 import { LocalJob } from './local-job.ts';
 import { type ScheduleInterval, toPattern } from './pattern.ts';
+import { warnOfRemoval } from './removal.ts';
 import { runsMax, type ScheduledRun, toScheduledRun } from './run.ts';
 import type { Command, Runner, ScheduleState } from './runner.ts';
 import { type ScheduleBody, type ScheduleOptions, settingsOf } from './schedule-options.ts';
@@ -22,17 +23,26 @@ import { differenceFromCron, Timetable } from './timetable.ts';
 export interface ScheduleCloseOptions {
   /** Aborts `held.signal` of the running body with `cancelled`. Another process then repeats the run. Default: false. */
   readonly abort?: boolean | undefined;
+  /**
+   * Also removes the job from the store, with its runs, pause and requests, once no other process has it. Pass it in every process.
+   * The call waits for no other process: if one has died, this client removes the job when that one's lease has expired. Default: false.
+   */
+  readonly forget?: boolean | undefined;
 }
 
-const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: anything });
+const closeOptions = new OptionTable<ScheduleCloseOptions>('close', {
+  abort: anything,
+  forget: rule('true or false', (value) => typeof value === 'boolean'),
+});
 
 /** Records of the schedules that are open, by the signal `closed`, which all namespaces of a client share. */
 const openRecords = sharedByCopies('open-schedules', new WeakMap<object, Set<string>>());
 
-/** Recognises what `close` gets as a listener: anything but a plain object that has `abort`, or only booleans and numbers. */
+/** Recognises what `close` gets as a listener: anything but a plain object that has an option, or only booleans and numbers. */
 function isEvent(given: ScheduleCloseOptions | undefined): boolean {
   if (Object.getPrototypeOf(Object(given)) !== Object.prototype) return true;
-  return given?.abort === undefined && Object.values(given ?? {}).some((value) => ['string', 'object', 'function'].includes(typeof value));
+  if (given?.abort !== undefined || given?.forget !== undefined) return false;
+  return Object.values(given ?? {}).some((value) => ['string', 'object', 'function'].includes(typeof value));
 }
 
 /**
@@ -117,6 +127,10 @@ async function open(
     throw error;
   }
   return new Schedule(job, runner);
+}
+
+function isOpen({ client, name }: LocalJob): boolean {
+  return openRecords.get(client.context?.closed ?? client)?.has(fullName(client, keysOf(name).record)) === true;
 }
 
 /** Reserves the name in the client until the job begins to close. Of two bodies with one name, only one would run. */
@@ -213,17 +227,27 @@ export class Schedule implements AsyncDisposable {
   /**
    * Ends the schedule in this process, so that no further attempt starts here. Resolves when the current one has ended, or at once
    * if its own body calls it. Closing the client also aborts the body, and waits for up to 2 s.
+   *
+   * @throws ConclaveError only with `forget`, and the schedule is closed all the same: `permission-denied`, `client-closed`; or
+   * `unavailable` and `deadline-exceeded`, after which the client goes on trying until it is closed
    */
   async close(options?: ScheduleCloseOptions): Promise<void> {
     const { lifetime, stopping, isCalledByBody } = this.#job;
     if (!isEvent(options)) closeOptions.check(options);
-    const closed = lifetime.close();
+    const closed = options?.forget === true ? this.#forget(lifetime.close()) : lifetime.close();
     if (options?.abort === true) stopping.abort(recipeError('cancelled', `the schedule "${this.name}" was closed`));
-    if (!isCalledByBody) await closed;
+    if (isCalledByBody) closed.catch((error: unknown) => warnOfRemoval(this.#job, error));
+    else await closed;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  #forget(closed: Promise<void>): Promise<void> {
+    const job = this.#job;
+    const forgotten = closed.then(() => this.#runner.forget(() => isOpen(job)));
+    return writtenBeforeDrained(job.client, `the removal of the job "${job.name}"`, forgotten);
   }
 
   async #control(action: Command['action'], options: RunOptions): Promise<Changed> {

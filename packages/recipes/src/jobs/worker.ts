@@ -50,6 +50,7 @@ export class Worker {
       const retryWait = new AbortController();
       this.#retryWait = retryWait;
       const stored = await whileHeld((options) => store.readFully(options));
+      planner.noteKeys(stored);
       const plan = job.lifetime.isClosing ? undefined : planner.plan(stored);
       if (plan === undefined) return;
       const { earlier } = plan;
