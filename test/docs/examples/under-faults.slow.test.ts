@@ -1,7 +1,7 @@
 // Runs the patterns that users copy, as printed, with each fault at each of their calls. Asserts what the page promises.
 
 import { once } from 'node:events';
-import { lead, lock } from '@conclave/recipes';
+import { lead, lock, schedule } from '@conclave/recipes';
 import { queue, shards } from '@conclave/recipes/kit';
 import { isConclaveError, prefix, put } from '@conclave/sdk';
 import { describe, expect, test } from 'vitest';
@@ -326,6 +326,49 @@ pattern('a migration that was recorded does not run again', async (page) => {
   expect(runsOfFirst).toBeLessThanOrEqual(1);
   expect(runs()).toBe(runsOfFirst + Number(second['ran']));
   expect(runs()).toBeGreaterThanOrEqual(1);
+});
+
+pattern('schedules follow their keys, run no time twice, and leave nothing behind', async (page) => {
+  const start = (given: object) => page.run(guide('jobs'), 'function follow', { given: { schedule, ...given }, until: 'await client.put' });
+  const jobKeys = async (): Promise<string[]> => Object.keys(await valuesBelow(page, 'conclave/'));
+  const write = (name: string, value: string) => page.other.put(`cart/digests/${name}`, value).then(() => page.sleep(2_500));
+  await start({});
+  await start({ client: page.other });
+  page.arm();
+  await write('ada', '*/2 * * * * *');
+  await page.other.delete('cart/digests/ada');
+  await write('bob', '*/2 * * * * *');
+  await write('bob', 'no pattern');
+  await page.other.delete('cart/digests/bob');
+  await write('ada', '*/20 * * * * *');
+  await page.sleep(recoveryMs);
+  expect((await jobKeys()).filter((key) => key.includes('bob'))).toEqual([]);
+  const before = page.printed.length;
+  await page.sleep(40_000);
+  expect(page.printed.length - before).toBe(2);
+  await page.other.delete('cart/digests/ada');
+  await page.sleep(recoveryMs);
+  expect(await jobKeys()).toEqual([]);
+  // A run whose end could not be recorded is repeated, as the page says.
+  expect(page.printed.length - new Set(page.printed).size).toBeLessThanOrEqual(Number(page.isDisturbed));
+});
+
+pattern('a message reaches every peer, also after a compaction', async (page) => {
+  const start = (given: object) => page.run(guide('watches'), 'function evict', { given, takes: ['cache', 'evict'], until: 'await evict' });
+  const [own, peer] = [await start({}), await start({ client: page.other })];
+  await page.sleep(1_000);
+  for (const { cache } of [own, peer]) for (const id of ['a', 'b', 'c', 'kept']) cache.set(id, 'old');
+  reconnect(page);
+  const sent = outcomeOf(own['evict']('a'));
+  await peer['evict']('b');
+  await peer['evict']('c');
+  await page.sleep(3_000);
+  await page.other.compact((await page.other.put('cart/other', '')).revision);
+  await page.sleep(recoveryMs);
+  if (page.isShutDown) return;
+  expect((await sent).error).toBeUndefined();
+  expect([...peer['cache'].keys()]).toEqual(['kept']);
+  expect([...own['cache'].keys()].filter((id) => id !== 'kept')).toEqual([]);
 });
 
 pattern('a guarded write under a lock succeeds or rejects, and the lock becomes free', async (page) => {
