@@ -12,7 +12,6 @@ import type {
 } from '@conclave/recipes/operations';
 import { isConclaveError, type Key } from '@conclave/sdk';
 import { badRequest, Refusal, refusalOf } from './refusal.ts';
-import type { Lasting } from './user-context.ts';
 import { planView } from './views/trials.ts';
 
 /** Request of the page that has one answer. The operations validate its arguments. */
@@ -22,6 +21,12 @@ interface Call<Arguments, Result> {
   readonly isLasting?: boolean;
   /** A change gets its author and reason, and a read the signal of its request. */
   run(ops: Required<Operations>, given: Arguments, options: ChangeOptions): Promise<Result>;
+}
+
+/** Answer of a call whose work goes on. */
+export interface Lasting<Result> {
+  readonly result: Result;
+  readonly ended: Promise<unknown>;
 }
 
 interface Named {

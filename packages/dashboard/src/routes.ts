@@ -3,14 +3,14 @@ import { promisify } from 'node:util';
 import { gzip } from 'node:zlib';
 import { type Operations, withoutSecrets } from '@conclave/recipes/operations';
 import type { Need } from './access.ts';
-import { calls } from './calls.ts';
+import { calls, type Lasting } from './calls.ts';
 import type { Hub, Session } from './hub.ts';
 import { loggedOut } from './login/logins.ts';
 import { badRequest, Refusal } from './refusal.ts';
 import { metricsOf } from './sampling/metrics.ts';
 import type { Sampler } from './sampling/sampler.ts';
 import type { StoreLabelOptions } from './store-label.ts';
-import type { Lasting, UserContext } from './user-context.ts';
+import type { UserContext } from './user-context.ts';
 
 interface Exchange {
   readonly request: Request;

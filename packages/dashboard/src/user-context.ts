@@ -1,17 +1,12 @@
 import { once } from 'node:events';
 import { type Operations, operations } from '@conclave/recipes/operations';
 import type { Client } from '@conclave/sdk';
+import type { Lasting } from './calls.ts';
 import { Hub } from './hub.ts';
 import { LastFindings } from './last-findings.ts';
 import { Observations } from './observations.ts';
 import { explain, type Refusal } from './refusal.ts';
 import { Sampler } from './sampling/sampler.ts';
-
-/** Answer of a call whose work goes on. */
-export interface Lasting<Result> {
-  readonly result: Result;
-  readonly ended: Promise<unknown>;
-}
 
 /** Operations, feeds, samples and caches of one client. Nothing that a client has read is kept outside its context. */
 export class UserContext {

@@ -13,13 +13,19 @@ import { sharedFeed } from '../core/shared-feed.ts';
 import type { Area } from '../doctor/finding.ts';
 import type { DoctorOperations } from '../doctor/operations.ts';
 import type { Survey } from '../doctor/survey.ts';
-import type { NameInfo } from '../names/places.ts';
 import type { AppDetails, AppList, HiddenPart } from './app.ts';
 import { type Application, compare } from './application.ts';
 import { Fleet } from './fleet.ts';
 
 /** Latest changes of the store, or the reason why they are missing. */
 type Journal = ChangeList | HiddenPart;
+
+/** Name of an application, of one of its hosts, or of an instance. `owner` is the application of a host, and the service of an instance. */
+interface AppName {
+  readonly kind: 'application' | 'host' | 'instance';
+  readonly name: string;
+  readonly owner?: string;
+}
 
 const noun = 'an application';
 const changesMax = 10;
@@ -150,16 +156,14 @@ export class AppOperations {
    *
    * @internal
    */
-  async names(options: CallOptions): Promise<Omit<AppList, 'apps'> & { readonly names: readonly NameInfo[] }> {
+  async names(options: CallOptions): Promise<Omit<AppList, 'apps'> & { readonly names: readonly AppName[] }> {
     const survey = assertAnswered(await this.#doctor.survey(options));
-    const names = [...new Fleet(survey).apps.values()].flatMap((app): NameInfo[] => {
+    const names = [...new Fleet(survey).apps.values()].flatMap((app): AppName[] => {
       const { name, processes, services } = app.info(false);
       return [
         { kind: 'application', name },
-        ...processes.map(({ host }): NameInfo => ({ kind: 'host', name: host, owner: name })),
-        ...services.flatMap((service) =>
-          service.instances.map(({ id }): NameInfo => ({ kind: 'instance', name: id, owner: service.name })),
-        ),
+        ...processes.map(({ host }): AppName => ({ kind: 'host', name: host, owner: name })),
+        ...services.flatMap((service) => service.instances.map(({ id }): AppName => ({ kind: 'instance', name: id, owner: service.name }))),
       ];
     });
     return { ...headOf(survey), names };
