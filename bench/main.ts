@@ -14,6 +14,7 @@
 //   npm run bench -- locks [--rounds 9] [--ms 1000]                    lock() beside its bare calls, npm etcd3 and Redis; checks the floors
 //   npm run bench -- locks --before COMMIT                             lock() beside that of an earlier commit
 //   npm run bench -- queue [--rounds 5] [--keys 10000,100000]          the queue beside etcd and BullMQ; checks the floor. Then long queues
+//   npm run bench -- timers                                            remove and replace in a queue of 10,000 timers, also on etcd
 //   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store; checks the floors
 //
 // Further options: [--heartbeat 100] [--election 1000] for `failover`, [--out bench/results/<benchmark>.json].
@@ -33,7 +34,7 @@ import { benchKeys, keysOptions } from './keys/main.ts';
 import { benchLocks, benchLocksBeside } from './locks.ts';
 import { benchOverload } from './overload.ts';
 import { benchProduction } from './production.ts';
-import { benchQueue, benchQueuePeers } from './queue.ts';
+import { benchQueue, benchQueuePeers, benchTimers } from './queue.ts';
 import { benchServe } from './serve.ts';
 import { benchSingle } from './single.ts';
 import { benchSizing, sizingOptions } from './sizing.ts';
@@ -80,6 +81,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
     peers: await benchQueuePeers({ rounds: compared.rounds, etcd: newestEtcd }),
     sizes: await benchQueue((options.keys ?? '10000,100000').split(',').filter(Boolean).map(Number)),
   }),
+  timers: () => benchTimers(newestEtcd),
   production: () =>
     benchProduction({ rounds: compared.rounds, ms: Number(options.ms ?? 4000), etcd: newestEtcd, before: options.before ?? lastRelease }),
   overload: () => benchOverload(Number(options.rounds ?? 3), newestEtcd),
@@ -112,6 +114,6 @@ const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
 writeFileSync(
   out,
-  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover', 'production', 'crossings', 'overload'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
+  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'timers', 'failover', 'production', 'crossings', 'overload'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
 );
 console.log(`\nwritten to ${out}`);

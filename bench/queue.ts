@@ -15,6 +15,8 @@ const consumerCount = 20;
 const takenMax = 10_000;
 const addsAtOnce = 32;
 const peerItems = 5_000;
+const timerCount = 10_000;
+const timedCalls = 100;
 
 interface Row {
   readonly server: string;
@@ -79,6 +81,33 @@ export async function benchQueuePeers({ rounds, etcd }: { readonly rounds: numbe
     judge(`${own.name} / ${bull.name}`, own.rates[action], bull.rates[action]);
   }
   return Object.fromEntries(loads.map(({ name, rates }) => [name, rates]));
+}
+
+/** Times `remove` and `add` with `replace`, one call at a time, in a queue of 10,000 timers. */
+export async function benchTimers(etcd: EtcdLine): Promise<object> {
+  const rows: Record<string, object> = {};
+  const servers = { Conclave: () => launchServer(), [`etcd ${etcd}`]: () => launchEtcd({ version: etcd }) };
+  for (const [name, start] of Object.entries(servers)) {
+    await using server = await start();
+    await using client = await connect({ endpoints: server.address, deadlineMs: 60_000 });
+    const timers = await queue<number>(client, 'bench', { maxItems: 2 * timerCount });
+    const set = (index: number, replace: boolean) =>
+      timers.add(index, { id: `order-${index}`, delayMs: 3_600_000 + 1_000 * index, replace });
+    await Promise.all(Array.from({ length: timerCount }, (_, index) => set(index, false)));
+    const times = { replace: [] as number[], remove: [] as number[], add: [] as number[] };
+    for (let index = 0; index < timerCount; index += timerCount / timedCalls) {
+      const calls = { replace: () => set(index, true), remove: () => timers.remove(`order-${index}`), add: () => set(index, false) };
+      for (const action of ['replace', 'remove', 'add'] as const) {
+        const startedAt = performance.now();
+        await calls[action]();
+        times[action].push(performance.now() - startedAt);
+      }
+    }
+    const medians = Object.entries(times).map(([action, all]) => [action, median(all)] as const);
+    console.log(`${name}, among ${timerCount} timers: ${medians.map(([action, ms]) => `${action} ${ms.toFixed(1)} ms`).join(', ')}`);
+    rows[name] = Object.fromEntries(medians);
+  }
+  return rows;
 }
 
 /** Fills a queue, and lets 20 consumers with a connection each take one item at a time. */

@@ -31,8 +31,8 @@ export const queueMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/recipes/src/queue/item-store.ts',
-        find: '.once(marker)\n        .commit(rest())\n        .catch((error: unknown) => this.#afterFailedWrite(error, entry.id, marker));',
-        replace: '.commit(rest())\n        .catch(() => ({ succeeded: false }));',
+        find: '.once(marker)\n        .commit(rest());\n      return succeeded;',
+        replace: '.commit(rest())\n        .catch(() => ({ succeeded: false }));\n      return succeeded;',
       },
     ],
     finders: [simulatedWith('queue', 20)],
@@ -40,7 +40,13 @@ export const queueMutants: readonly Mutant[] = [
   {
     name: 'queue-limit-not-compared',
     origin: 'an add trusts the room that it has read, so adds that overlap exceed the limit',
-    edits: [{ file: 'packages/recipes/src/queue/item-store.ts', find: ' ...hasRoom,', replace: '' }],
+    edits: [{ file: 'packages/recipes/src/queue/item-store.ts', find: ', ...hasRoom', replace: '' }],
+    finders: [simulatedWith('queue', 20)],
+  },
+  {
+    name: 'queue-timer-changed-after-it-moved',
+    origin: 'remove and replace do not compare the entry that they have found, so they change an item that a consumer has taken',
+    edits: [{ file: 'packages/recipes/src/queue/item-store.ts', find: '[value, entry].flatMap', replace: '[value].flatMap' }],
     finders: [simulatedWith('queue', 20)],
   },
   {

@@ -19,6 +19,7 @@ export type {
   QueueConsumerState,
   QueueCounts,
   QueueItem,
+  QueueRemoved,
   WorkQueue,
   WorkQueueOptions,
 } from './queue/types.ts';

@@ -1,4 +1,4 @@
-import { type QueueConsumer, type QueueItem, queue, type WorkQueue } from '@conclave/recipes/kit';
+import { type QueueAddOptions, type QueueConsumer, type QueueItem, queue, type WorkQueue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, del, isConclaveError, prefix, put } from '@conclave/sdk';
 import { exponential } from '../plan.ts';
@@ -22,11 +22,31 @@ interface Item {
   /** Attempt whose process may still act on the item. */
   active: QueueItem<number> | undefined;
   hasSucceeded: boolean;
+  /** Set when a call has reported that the item is removed, replaced or gone. */
+  hasLeft: boolean;
+}
+
+/** Options of an `add` that replaces, and the items that it may meet. */
+interface Timer {
+  readonly options: QueueAddOptions;
+  readonly earlier: Item[];
+}
+
+/** Lets items vanish without having run, because a call may delete them. `undo` is for a call that has deleted nothing. */
+function excusing(items: readonly Item[]): { undo(): void } {
+  const added = items.filter(({ outcome }) => outcome === 'added');
+  for (const item of added) item.outcome = 'unknown';
+  return {
+    undo() {
+      for (const item of added) item.outcome = 'added';
+    },
+  };
 }
 
 /**
  * Each process adds items and consumes them. Checks that no added item is lost and no refused one appears, that an item has one
  * consumer at a time and each attempt once, with rising tokens, that the queue stays within its limit, and that it drains.
+ * Some items are timers, which are replaced or removed at about their time, and must then never start.
  */
 export class QueueCheck implements RecipeCheck {
   readonly outgrowsQuota = true;
@@ -56,7 +76,7 @@ export class QueueCheck implements RecipeCheck {
         if (isStopped || this.#isQuiet) return;
         produce(work);
         adding++;
-        void this.#add(process, work).finally(() => adding--);
+        void (random.chance(0.3) ? this.#useTimer(process, work) : this.#add(process, work)).finally(() => adding--);
       });
     const begin = async (): Promise<void> => {
       const work = await queue<number>(client, name, { maxItems });
@@ -146,7 +166,8 @@ export class QueueCheck implements RecipeCheck {
     const dead = new Map(deadLetters.map((letter) => [Number(letter.value), letter]));
     const { count } = await client.list(prefix(`${root}values/`), { countOnly: true });
     if (count !== deadLetters.length) this.#report('queue-leak', `${count} values stay for ${deadLetters.length} dead letters`);
-    for (const [value, { outcome, hasSucceeded, attempts, writes }] of this.#items) {
+    for (const [value, { outcome, hasSucceeded, hasLeft, attempts, writes }] of this.#items) {
+      if (hasLeft && dead.has(value)) this.#report('item-removed', `item ${value} is dead after it has left the queue`);
       if (outcome === 'added' && !hasSucceeded && !dead.has(value)) this.#report('item-lost', `item ${value} is neither done nor dead`);
       if (outcome === 'refused' && (attempts.length > 0 || dead.has(value)))
         this.#report('item-refused', `item ${value} exists all the same`);
@@ -157,22 +178,72 @@ export class QueueCheck implements RecipeCheck {
     if (![...this.#items.values()].some((item) => item.hasSucceeded)) this.#report('queue-vacuous', 'no item was done');
   }
 
-  async #add({ client, random }: ClientProcess, work: WorkQueue<number>): Promise<void> {
+  /** Adds an item, and then replaces or removes it a few times, while consumers make it ready and claim it. */
+  async #useTimer(process: ClientProcess, work: WorkQueue<number>): Promise<void> {
+    const { random, runtime } = process;
+    const id = `timer-${this.#world.nextValue()}`;
+    // After an unknown outcome, the id may stand for any of several items.
+    const earlier: Item[] = [];
+    for (let step = 0; step < 3; step++) {
+      const delayMs = random.pick([0, 300, 300]);
+      if (step > 0 && random.chance(0.4)) await this.#remove(work, id, earlier);
+      else
+        earlier.push(await this.#add(process, work, { options: { id, at: new Date(runtime.wall() + delayMs), replace: true }, earlier }));
+      await new Promise<void>(
+        (resolve) => void runtime.timer(random.pick([0, Math.max(0, delayMs - 20 * random.pick([0, 1, 2])), 400]), resolve),
+      );
+    }
+  }
+
+  async #remove(work: WorkQueue<number>, id: string, earlier: Item[]): Promise<void> {
+    const excuse = excusing(earlier);
+    try {
+      const { isRemoved, state } = await work.remove(id);
+      if (!isRemoved) excuse.undo();
+      if (state !== 'running') for (const item of earlier.splice(0)) item.hasLeft = true;
+    } catch (error) {
+      if (this.#isRefusal(error)) excuse.undo();
+    }
+  }
+
+  /** Reports an unexpected error, and returns whether the call has certainly changed nothing. */
+  #isRefusal(error: unknown): boolean {
+    const isExpected = ['queue-full', 'no-space', 'lease-not-found', 'conflict'].some((code) => isConclaveError(error, code));
+    if (!isExpected && !isTrouble(error)) this.#report('recipe-error', error instanceof Error ? `${error.stack}` : String(error));
+    return isConclaveError(error) && error.outcome === 'not-applied';
+  }
+
+  async #add({ client, random }: ClientProcess, work: WorkQueue<number>, timer?: Timer): Promise<Item> {
     const value = this.#world.nextValue();
     const isPoison = random.chance(0.02);
-    const item: Item = { outcome: 'unknown', isPoison, attempts: [], writes: new Map(), active: undefined, hasSucceeded: false };
+    const item: Item = {
+      outcome: 'unknown',
+      isPoison,
+      attempts: [],
+      writes: new Map(),
+      active: undefined,
+      hasSucceeded: false,
+      hasLeft: false,
+    };
     this.#items.set(value, item);
+    const earlier = timer?.earlier ?? [];
+    const excuse = excusing(earlier);
     try {
-      const { isNew } = await work.add(value, { priority: random.pick([0, 0, 5]), delayMs: random.pick([0, 0, 0, 700]) });
-      if (!isNew) this.#report('item-twice', `the new item ${value} was there before`);
+      const options = timer?.options ?? { delayMs: random.pick([0, 0, 0, 700]) };
+      const { isNew } = await work.add(value, { priority: random.pick([0, 0, 5]), ...options });
+      if (!isNew && earlier.length === 0) this.#report('item-twice', `the new item ${value} was there before`);
+      if (isNew) excuse.undo();
+      for (const old of earlier.splice(0)) old.hasLeft = true;
       item.outcome = 'added';
     } catch (error) {
-      const isExpected = ['queue-full', 'no-space', 'lease-not-found'].some((code) => isConclaveError(error, code));
-      if (!isExpected && !isTrouble(error)) this.#report('recipe-error', error instanceof Error ? `${error.stack}` : String(error));
-      if (isConclaveError(error) && error.outcome === 'not-applied') item.outcome = 'refused';
+      if (this.#isRefusal(error)) {
+        item.outcome = 'refused';
+        excuse.undo();
+      }
     }
     const stored = await client.list(prefix(`${root}values/`), { countOnly: true }).catch(() => undefined);
     if ((stored?.count ?? 0) > maxItems) this.#report('queue-limit', `the queue has ${stored?.count} items`);
+    return item;
   }
 
   async #work(process: ClientProcess, attempt: QueueItem<number>, active: Set<Item>): Promise<void> {
@@ -204,6 +275,7 @@ export class QueueCheck implements RecipeCheck {
     const item = this.#items.get(value);
     if (item === undefined) this.#report('item-invented', `nobody has added the item ${value}`);
     if (item === undefined) return undefined;
+    if (item.hasLeft) this.#report('item-removed', `item ${value} starts after it has left the queue`);
     if (item.active?.signal.aborted === false) this.#report('item-shared', `item ${value} has two consumers`);
     if (number > maxAttempts) this.#report('item-attempts', `item ${value} has the attempt ${number}`);
     if (item.attempts.some((earlier) => earlier.number >= number || earlier.token >= token))

@@ -112,6 +112,7 @@ const functions: Record<string, readonly [options: readonly Option[], call: Call
     (name, options) => whileOpen(rateLimit(client, name, { limit: 1, perMs: 1_000, strict: true }), (rate) => rate.take(1, options)),
   ],
   'queue.add': [request, async (name, options) => await (await queue(client, name)).add('item', options)],
+  'queue.remove': [request, async (name, options) => await (await queue(client, name)).remove('item', options)],
   'queue.counts': [request, async (name, options) => await (await queue(client, name)).counts(options)],
   'queue.consume': [
     [...start, ...attempts],

@@ -1,18 +1,24 @@
-import { key } from '@conclave/sdk';
+import { key, type RequestOptions } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { fixedLease } from '../core/offline.ts';
 import { later } from '../core/time.ts';
 import type { Consumer, NextState } from './consumer.ts';
-import { type Addition, type ItemStore, queueFull, type StoreInit } from './item-store.ts';
-import { type Entry, priorities, rootOf } from './layout.ts';
-import type { QueueAdded, QueueCounts } from './types.ts';
+import { type Addition, type ItemStore, notReplaceable, queueFull, type Removal, type StoreInit } from './item-store.ts';
+import { type Entry, priorities, type QueueItemState, rootOf } from './layout.ts';
+import type { QueueAdded, QueueCounts, QueueRemoved } from './types.ts';
+
+/** Present state of an item. */
+interface Place {
+  readonly state: QueueItemState;
+  /** Takes the item out of its priority, or cancels its delay. */
+  readonly leave?: () => void;
+}
 
 /** Queue in memory, with the same order, retries and limit as a real one. */
 export class FixedStore implements ItemStore {
   readonly #init: StoreInit;
   readonly #values = new Map<string, string>();
-  /** States of the items that do not wait. */
-  readonly #states = new Map<string, 'running' | 'dead'>();
+  readonly #places = new Map<string, Place>();
   readonly #ready = new Map(priorities.map((priority) => [priority, new Set<Entry>()]));
   readonly #consumers = new Set<Consumer>();
   readonly #counts = { waiting: 0, delayed: 0, running: 0, dead: 0 };
@@ -22,13 +28,24 @@ export class FixedStore implements ItemStore {
     this.#init = init;
   }
 
-  async add({ entry, text, delayMs }: Addition, { signal }: Parameters<ItemStore['add']>[1]): Promise<QueueAdded['state']> {
+  async add({ entry, text, delayMs, replace }: Addition, { signal }: RequestOptions): Promise<QueueAdded['state']> {
     if (signal?.aborted === true) throw recipeError('cancelled', `adding to the queue "${this.#init.name}" was cancelled`, signal.reason);
-    if (this.#values.has(entry.id)) return this.#states.get(entry.id) ?? 'waiting';
-    if (this.#values.size >= this.#init.maxItems) throw queueFull(this.#init, this.#counts.dead);
+    const found = this.#places.get(entry.id)?.state;
+    const state = found === 'delayed' ? 'waiting' : found;
+    if (state !== undefined && !replace) return state;
+    if (state === 'running' || state === 'dead') throw notReplaceable(this.#init, entry.id, state);
+    if (state === undefined && this.#values.size >= this.#init.maxItems) throw queueFull(this.#init, this.#counts.dead);
     this.#values.set(entry.id, text);
     this.#enter(entry, delayMs);
-    return undefined;
+    return state;
+  }
+
+  async remove({ id }: Removal, { signal }: RequestOptions): Promise<QueueRemoved['state']> {
+    if (signal?.aborted === true)
+      throw recipeError('cancelled', `removing from the queue "${this.#init.name}" was cancelled`, signal.reason);
+    const state = this.#places.get(id)?.state ?? 'gone';
+    if (state !== 'running') this.#move(id, undefined);
+    return state;
   }
 
   async counts(): Promise<QueueCounts> {
@@ -49,22 +66,29 @@ export class FixedStore implements ItemStore {
     stopWaiting();
   }
 
-  #enter(entry: Entry, delayMs: number): void {
-    const arrive = (): void => {
-      this.#counts.waiting++;
-      this.#ready.get(entry.priority)?.add(entry);
-      this.#dispatch();
-    };
-    if (delayMs === 0) {
-      arrive();
+  /** @param to - undefined deletes the item */
+  #move(id: string, to: Place | undefined): void {
+    const from = this.#places.get(id);
+    from?.leave?.();
+    if (from !== undefined) this.#counts[from.state]--;
+    if (to === undefined) {
+      this.#places.delete(id);
+      this.#values.delete(id);
       return;
     }
-    this.#counts.delayed++;
-    const onDue = (): void => {
-      this.#counts.delayed--;
-      arrive();
+    this.#places.set(id, to);
+    this.#counts[to.state]++;
+  }
+
+  #enter(entry: Entry, delayMs: number): void {
+    const arrive = (): void => {
+      const level = this.#ready.get(entry.priority);
+      this.#move(entry.id, { state: 'waiting', leave: () => level?.delete(entry) });
+      level?.add(entry);
+      this.#dispatch();
     };
-    later(this.#init.client.runtime, delayMs, onDue, { background: true });
+    if (delayMs === 0) arrive();
+    else this.#move(entry.id, { state: 'delayed', leave: later(this.#init.client.runtime, delayMs, arrive, { background: true }) });
   }
 
   /** Starts the bodies in a later turn, so that none runs inside `add` or `consume`. */
@@ -74,7 +98,6 @@ export class FixedStore implements ItemStore {
         for (const entry of level) {
           const consumer = [...this.#consumers].find((one) => !one.closing.aborted && one.running < one.settings.concurrency);
           if (consumer === undefined) return;
-          level.delete(entry);
           this.#start(consumer, { ...entry, attempts: entry.attempts + 1 });
         }
       }
@@ -84,16 +107,11 @@ export class FixedStore implements ItemStore {
   #start(consumer: Consumer, entry: Entry): void {
     const lease = fixedLease();
     const guard = key(rootOf(this.#init.name)).version.greaterThan(-1);
-    this.#counts.waiting--;
-    this.#counts.running++;
-    this.#states.set(entry.id, 'running');
+    this.#move(entry.id, { state: 'running' });
     const claim = { entry, text: this.#values.get(entry.id), token: ++this.#token, guard, lease, lost: lease.signal };
     consumer.attempt(claim, (nextState: NextState) => {
-      this.#counts.running--;
-      if (nextState.kind === 'dead') this.#states.set(entry.id, 'dead');
-      else this.#states.delete(entry.id);
-      if (nextState.kind === 'done') this.#values.delete(entry.id);
-      else if (nextState.kind === 'dead') this.#counts.dead++;
+      if (nextState.kind === 'done') this.#move(entry.id, undefined);
+      else if (nextState.kind === 'dead') this.#move(entry.id, { state: 'dead' });
       else this.#enter(nextState.entry, nextState.delayMs);
       consumer.settled(nextState);
     });

@@ -1,5 +1,7 @@
 import {
+  type Comparison,
   ConclaveError,
+  del,
   get,
   isConclaveError,
   isRetryable,
@@ -8,32 +10,33 @@ import {
   type ListResult,
   list,
   type Namespace,
+  type Operation,
   prefix,
   put,
   type RequestOptions,
 } from '@conclave/sdk';
 import { Gate, Overdue, waitUntil } from '@conclave/sdk/internal';
-import { recipeError } from '../core/errors.ts';
-import { controllerUnder, later } from '../core/time.ts';
+import { recipeError, wrapWithOutcome } from '../core/errors.ts';
+import { afterConflict, controllerUnder, later } from '../core/time.ts';
 import type { Consumer } from './consumer.ts';
 import { serve } from './consumer-loop.ts';
+import { locate, type Whereabouts, whereabouts } from './item-search.ts';
 import {
   count,
   countReads,
   countsIn,
-  deadKey,
   type Entry,
-  entryIn,
   keys,
   latenessMax,
   laterKey,
   readyKey,
   rootOf,
   sequenceIn,
+  stateOf,
   tailKey,
   valueKey,
 } from './layout.ts';
-import type { QueueAdded, QueueCounts } from './types.ts';
+import type { QueueAdded, QueueCounts, QueueRemoved } from './types.ts';
 
 export interface StoreInit {
   readonly client: Namespace;
@@ -46,7 +49,16 @@ export interface Addition {
   /** Value as JSON. */
   readonly text: string;
   readonly delayMs: number;
+  /** Time by the wall clock at which the delay ends. Default: `delayMs` after the write. */
+  readonly dueMs: number | undefined;
+  readonly replace: boolean;
   /** Identifies this call of `add`. The id of the entry cannot, because the caller may choose it. */
+  readonly unique: string;
+}
+
+export interface Removal {
+  readonly id: string;
+  /** Identifies this call of `remove`. */
   readonly unique: string;
 }
 
@@ -54,6 +66,8 @@ export interface Addition {
 export interface ItemStore {
   /** Resolves with the state of the existing item if the id exists. `deadlineMs` limits the whole call. */
   add(addition: Addition, options: RequestOptions): Promise<QueueAdded['state']>;
+  /** Resolves with the state in which it has found the item. */
+  remove(removal: Removal, options: RequestOptions): Promise<QueueRemoved['state']>;
   counts(options: RequestOptions): Promise<QueueCounts>;
   /** Supplies a consumer with items until it has closed. Never rejects. */
   serve(consumer: Consumer): Promise<void>;
@@ -74,6 +88,22 @@ interface Counters {
   readonly hasConsumer: boolean;
 }
 
+/** Limits of one call of `add` or `remove`. */
+interface Call {
+  /** Returns the options for the next request. */
+  rest(): RequestOptions;
+  /** Ends a wait for other calls. */
+  readonly waiting: AbortSignal;
+}
+
+/** Transaction that changes one item. */
+interface Write {
+  readonly id: string;
+  readonly marker: string;
+  readonly conditions: readonly Comparison[];
+  readonly operations: readonly Operation[];
+}
+
 /** Number of items that one object adds at a time. Far below `latenessMax`, so that they do not overtake each other too far. */
 const addsMax = 32;
 /** Number of writes with an unknown outcome that one object remembers. */
@@ -84,6 +114,23 @@ export function queueFull({ name, maxItems }: StoreInit, dead: number): Conclave
   return recipeError('queue-full', `the queue "${name}" has reached its limit of ${maxItems} items: add later, ${cure}, or raise maxItems`);
 }
 
+export function notReplaceable({ name }: StoreInit, id: string, state: 'running' | 'dead'): ConclaveError {
+  const cause = state === 'dead' ? 'is a dead letter' : 'is running';
+  const cure = state === 'dead' ? 'remove it first' : 'add it again when the attempt has ended, or use another id';
+  const message = `the item "${id}" of the queue "${name}" ${cause}, so it was not replaced: ${cure}`;
+  return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { state } });
+}
+
+/** Returns the conditions that an item is still as it was found. */
+function unchanged({ value, entry }: Whereabouts): Comparison[] {
+  return [value, entry].flatMap((kv) => (kv === undefined ? [] : [key(kv.keyBytes).modRevision.equals(kv.modRevision)]));
+}
+
+function stateIn({ value, entry }: Whereabouts): QueueRemoved['state'] {
+  if (entry !== undefined) return stateOf(entry.key) ?? 'waiting';
+  return value === undefined ? 'gone' : 'waiting';
+}
+
 /** Queue in etcd. layout.ts has its keys, and DESIGN.md its rules. */
 export class SharedStore implements ItemStore {
   readonly #init: StoreInit;
@@ -92,7 +139,9 @@ export class SharedStore implements ItemStore {
   /** Lets one call at a time count the items, so that the others can use its result. */
   readonly #counting = new Gate(1);
   readonly #noConsumer: Overdue;
-  /** Markers of the writes with an unknown outcome, by id. A repeated `add` uses the same marker, so only one of the writes applies. */
+  /** Orders the calls that remove or replace an item, by its id. */
+  readonly #turns = new Map<string, { readonly gate: Gate; calls: number }>();
+  /** Ids of the items, by the markers of the writes with an unknown outcome. */
   readonly #unknownWrites = new Map<string, string>();
   /** Read that is not sent yet, with the keys of the values that it looks for. */
   #nextRead: { readonly values: string[]; readonly found: Promise<Counters> } | undefined;
@@ -110,26 +159,17 @@ export class SharedStore implements ItemStore {
     this.#noConsumer = new Overdue(init.client.runtime, () => void this.#warnIfNoConsumer());
   }
 
-  async add(addition: Addition, { deadlineMs, signal }: RequestOptions): Promise<QueueAdded['state']> {
-    const { runtime } = this.#space;
-    const startedAt = runtime.monotonic();
-    const rest = (): RequestOptions => ({ deadlineMs: deadlineMs && Math.max(1, startedAt + deadlineMs - runtime.monotonic()), signal });
-    const ended = controllerUnder(signal);
-    const cancelTimer = deadlineMs === undefined ? undefined : later(runtime, deadlineMs, () => ended.abort());
-    const waiting = ended.signal;
-    try {
-      return await this.#gate.pass(() => this.#add(addition, rest, waiting), waiting);
-    } catch (error) {
-      if (waiting.aborted && error === waiting.reason && error !== signal?.reason) {
-        const message = `adding to the queue "${this.#init.name}" waited ${deadlineMs} ms for earlier calls: check the store, or raise timeoutMs`;
-        throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
-      }
-      if (signal?.aborted !== true || error !== signal.reason) throw error;
-      throw recipeError('cancelled', `adding to the queue "${this.#init.name}" was cancelled`, error);
-    } finally {
-      cancelTimer?.();
-      ended.release();
-    }
+  add(addition: Addition, options: RequestOptions): Promise<QueueAdded['state']> {
+    return this.#call('adding to', options, (call) => {
+      const add = (): Promise<QueueAdded['state']> => this.#gate.pass(() => this.#add(addition, call), call.waiting);
+      return addition.replace ? this.#inTurn(addition.entry.id, call, add) : add();
+    });
+  }
+
+  remove(removal: Removal, options: RequestOptions): Promise<QueueRemoved['state']> {
+    return this.#call('removing from', options, (call) =>
+      this.#inTurn(removal.id, call, () => this.#gate.pass(() => this.#remove(removal, call), call.waiting)),
+    );
   }
 
   async counts(options: RequestOptions): Promise<QueueCounts> {
@@ -145,46 +185,163 @@ export class SharedStore implements ItemStore {
     return serve(this.#space, consumer);
   }
 
-  /** @param waiting - ends a wait for other calls */
-  async #add({ entry, text, delayMs, unique }: Addition, rest: () => RequestOptions, waiting: AbortSignal): Promise<QueueAdded['state']> {
-    const space = this.#space;
-    const value = valueKey(entry.id);
-    const tail = tailKey(entry.priority);
+  /** Applies the deadline and the signal to a whole call. @param action - begins the message of an error */
+  async #call<T>(action: string, { deadlineMs, signal }: RequestOptions, work: (call: Call) => Promise<T>): Promise<T> {
+    const { runtime } = this.#space;
+    const startedAt = runtime.monotonic();
+    const rest = (): RequestOptions => ({ deadlineMs: deadlineMs && Math.max(1, startedAt + deadlineMs - runtime.monotonic()), signal });
+    const ended = controllerUnder(signal);
+    const cancelTimer = deadlineMs === undefined ? undefined : later(runtime, deadlineMs, () => ended.abort());
+    const waiting = ended.signal;
+    try {
+      return await work({ rest, waiting });
+    } catch (error) {
+      if (waiting.aborted && error === waiting.reason && error !== signal?.reason) {
+        const message = `${action} the queue "${this.#init.name}" waited ${deadlineMs} ms for earlier calls: check the store, or raise timeoutMs`;
+        throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
+      }
+      if (signal?.aborted !== true || error !== signal.reason) throw error;
+      throw recipeError('cancelled', `${action} the queue "${this.#init.name}" was cancelled`, error);
+    } finally {
+      cancelTimer?.();
+      ended.release();
+    }
+  }
+
+  async #inTurn<T>(id: string, { waiting }: Call, work: () => Promise<T>): Promise<T> {
+    const turn = this.#turns.get(id) ?? { gate: new Gate(1), calls: 0 };
+    this.#turns.set(id, turn);
+    turn.calls++;
+    try {
+      return await turn.gate.pass(work, waiting);
+    } finally {
+      if (--turn.calls === 0) this.#turns.delete(id);
+    }
+  }
+
+  async #add(addition: Addition, call: Call): Promise<QueueAdded['state']> {
+    const { entry, text, delayMs, replace, unique } = addition;
+    const { id } = entry;
+    const { rest, waiting } = call;
+    const value = valueKey(id);
+    if (id !== unique) await this.#endUnknownWrites(id, call);
     for (let round = 0; ; round++) {
+      const marker = `${unique}-${round}`;
+      const old = replace ? await this.#replaceable(id, call) : undefined;
       // A generated id can exist only after a write of this call.
-      const { existing, tails, added, hasConsumer } = await this.#read(entry.id === unique && round === 0 ? [] : [value], rest, waiting);
-      const version = added?.version ?? 0n;
-      if (existing.has(value)) {
-        const state = await this.#stateOf(entry.id, rest());
-        if (state !== undefined) return state;
+      const { existing, tails, added, hasConsumer } = await this.#read(id === unique && round === 0 ? [] : [value], rest, waiting);
+      if (old === undefined && existing.has(value)) {
+        const state = replace ? 'gone' : stateIn(await whereabouts(this.#space, id, rest()));
+        if (state !== 'gone') return state === 'delayed' ? 'waiting' : state;
         continue;
       }
-      const countOnce = async (): Promise<Room> => this.#roomAfter(added) ?? (await this.#countRoom(rest()));
+      const hasRoom = old === undefined ? await this.#roomFor(addition, added, call) : [];
+      if (hasRoom === undefined) continue;
+      const tail = tailKey(entry.priority);
+      const sequence = sequenceIn(tails, entry.priority);
+      const place =
+        delayMs > 0 ? laterKey(id, addition.dueMs ?? this.#space.runtime.wall() + delayMs) : readyKey(entry, { sequence, rank: 0 });
+      const conditions = old === undefined ? [key(value).missing(), ...hasRoom] : unchanged(old);
+      conditions.push(key(tail).version.lessThan(sequence + latenessMax));
+      const operations: Operation[] = [put(value, text)];
+      if (old === undefined) operations.push(put(keys.added, JSON.stringify({ maxItems: this.#init.maxItems })));
+      // A transaction must not delete a key that it puts.
+      else if (old.entry !== undefined && old.entry.key !== place) operations.push(del(old.entry.keyBytes));
+      operations.push(put(place, JSON.stringify(entry)));
+      if (delayMs === 0) operations.push(put(tail, ''));
+      if (await this.#write({ id, marker, conditions, operations }, call)) {
+        const version = added?.version ?? 0n;
+        if (old === undefined && version >= this.#reached) this.#reached = version + 1n;
+        this.#noteArrival(addition, hasConsumer);
+        return old === undefined ? undefined : 'waiting';
+      }
+      if (old !== undefined) await afterConflict(this.#space.runtime, round);
+    }
+  }
+
+  /** Returns the waiting or delayed item with an id, or undefined if there is no item. */
+  async #replaceable(id: string, { rest }: Call): Promise<Whereabouts | undefined> {
+    const found = await locate(this.#space, id, rest);
+    const state = stateIn(found);
+    if (state === 'running' || state === 'dead') throw notReplaceable(this.#init, id, state);
+    return state === 'gone' ? undefined : found;
+  }
+
+  /** Returns the conditions that the queue has room, or undefined if another call has just filled it with the item to replace. */
+  async #roomFor({ entry, replace }: Addition, added: KeyValue | undefined, { rest, waiting }: Call): Promise<Comparison[] | undefined> {
+    const countOnce = async (): Promise<Room> => this.#roomAfter(added) ?? (await this.#countRoom(rest()));
+    try {
       const room = this.#roomAfter(added) ?? (await this.#counting.pass(countOnce, waiting));
       // A room that was counted before the key `added` existed stays valid when the first add creates that key.
       const isSameKey = room.createRevision === 0n ? [] : [key(keys.added).createRevision.equals(room.createRevision)];
-      const hasRoom = [...isSameKey, key(keys.added).version.lessThan(room.version)];
-      const sequence = sequenceIn(tails, entry.priority);
-      const record = JSON.stringify(entry);
-      const place =
-        delayMs > 0
-          ? [put(laterKey(entry.id, space.runtime.wall() + delayMs), record)]
-          : [put(readyKey(entry, { sequence, rank: 0 }), record), put(tail, '')];
-      const marker = this.#unknownWrites.get(entry.id) ?? `${unique}-${round}`;
-      this.#unknownWrites.delete(entry.id);
-      const { succeeded } = await space
-        .txn()
-        .if(key(value).missing(), ...hasRoom, key(tail).version.lessThan(sequence + latenessMax))
-        .then(put(value, text), put(keys.added, JSON.stringify({ maxItems: this.#init.maxItems })), ...place)
-        .once(marker)
-        .commit(rest())
-        .catch((error: unknown) => this.#afterFailedWrite(error, entry.id, marker));
-      if (!succeeded) continue;
-      if (version >= this.#reached) this.#reached = version + 1n;
-      if (delayMs > 0) return undefined;
-      this.#lastId = entry.id;
-      this.#timeWaitOf(hasConsumer ? undefined : (this.#timedId ?? entry.id));
+      return [...isSameKey, key(keys.added).version.lessThan(room.version)];
+    } catch (error) {
+      if (!replace || !isConclaveError(error, 'queue-full')) throw error;
+      if ((await whereabouts(this.#space, entry.id, rest())).value === undefined) throw error;
       return undefined;
+    }
+  }
+
+  async #remove({ id, unique }: Removal, call: Call): Promise<QueueRemoved['state']> {
+    await this.#endUnknownWrites(id, call).catch((error: unknown) => {
+      // A full store refuses the earlier writes too.
+      if (!isConclaveError(error, 'no-space')) throw error;
+    });
+    for (let round = 0; ; round++) {
+      const found = await locate(this.#space, id, call.rest);
+      const state = stateIn(found);
+      if (state === 'gone' || state === 'running') return state;
+      const conditions = unchanged(found);
+      const operations = [del(valueKey(id)), ...(found.entry === undefined ? [] : [del(found.entry.keyBytes)])];
+      try {
+        if (await this.#write({ id, marker: `${unique}-${round}`, conditions, operations }, call)) return state;
+      } catch (error) {
+        // A full store refuses the marker, but deleting is its fix.
+        if (!isConclaveError(error, 'no-space')) throw error;
+        const unmarked = this.#space
+          .txn()
+          .if(...conditions)
+          .then(...operations);
+        if ((await unmarked.commit(call.rest())).succeeded) return state;
+        // etcd may apply the write that fills it, and still report the error.
+        if (error.outcome !== 'not-applied') throw error;
+      }
+      await afterConflict(this.#space.runtime, round);
+    }
+  }
+
+  /** Resolves with whether the conditions held. */
+  async #write({ id, marker, conditions, operations }: Write, { rest }: Call): Promise<boolean> {
+    try {
+      const { succeeded } = await this.#space
+        .txn()
+        .if(...conditions)
+        .then(...operations)
+        .once(marker)
+        .commit(rest());
+      return succeeded;
+    } catch (error) {
+      if (isConclaveError(error) && error.outcome === 'unknown') this.#unknownWrites.set(marker, id);
+      if (this.#unknownWrites.size > unknownWritesMax) this.#unknownWrites.delete(this.#unknownWrites.keys().next().value as string);
+      throw error;
+    }
+  }
+
+  /** Uses up the markers of earlier writes to an item, so that none of them can apply after this call. */
+  async #endUnknownWrites(id: string, { rest }: Call): Promise<void> {
+    for (const [marker, itemId] of this.#unknownWrites) {
+      if (itemId !== id) continue;
+      try {
+        await this.#space
+          .txn()
+          .then(count(valueKey(id)))
+          .once(marker)
+          .commit(rest());
+      } catch (error) {
+        // A mismatch shows that the earlier write has arrived after all.
+        if (!isConclaveError(error, 'once-mismatch')) throw wrapWithOutcome(error, 'not-applied');
+      }
+      this.#unknownWrites.delete(marker);
     }
   }
 
@@ -227,25 +384,6 @@ export class SharedStore implements ItemStore {
     return { existing, tails: tails.kvs, added, hasConsumer: consumers.count > 0 };
   }
 
-  #afterFailedWrite(error: unknown, id: string, marker: string): { readonly succeeded: false } {
-    // The write of the earlier call has arrived after all.
-    if (isConclaveError(error, 'once-mismatch')) return { succeeded: false };
-    if (isConclaveError(error) && error.outcome === 'unknown') this.#unknownWrites.set(id, marker);
-    if (this.#unknownWrites.size > unknownWritesMax) this.#unknownWrites.delete(this.#unknownWrites.keys().next().value as string);
-    throw error;
-  }
-
-  /** Returns undefined if the item is gone. */
-  async #stateOf(id: string, options: RequestOptions): Promise<QueueAdded['state']> {
-    const [value, dead, claims] = await this.#space
-      .txn()
-      .then(count(valueKey(id)), count(deadKey(id)), list(prefix(keys.claims)))
-      .commit(options);
-    if (value?.count === 0) return undefined;
-    if (dead?.count !== 0) return 'dead';
-    return claims?.kvs.some((claim) => entryIn(claim).id === id) === true ? 'running' : 'waiting';
-  }
-
   #roomAfter(added: KeyValue | undefined): Room | undefined {
     const room = this.#room;
     return room?.createRevision === (added?.createRevision ?? 0n) && (added?.version ?? 0n) < room.version ? room : undefined;
@@ -261,6 +399,17 @@ export class SharedStore implements ItemStore {
     if (free <= 0) throw queueFull(this.#init, dead?.count ?? 0);
     this.#room = { createRevision: added?.createRevision ?? 0n, version: (added?.version ?? 0n) + BigInt(free) };
     return this.#room;
+  }
+
+  /** Times the wait of a ready item for a consumer. A delayed item may have taken the place of one that was timed. */
+  #noteArrival({ entry: { id }, delayMs }: Addition, hasConsumer: boolean): void {
+    if (delayMs === 0) {
+      this.#lastId = id;
+      this.#timeWaitOf(hasConsumer ? undefined : (this.#timedId ?? id));
+      return;
+    }
+    if (this.#lastId === id) this.#lastId = '';
+    if (this.#timedId === id) this.#timeWaitOf(this.#lastId || undefined);
   }
 
   /** Times the wait of an item from now on, unless it is timed already. Without an id, stops timing. */

@@ -515,6 +515,12 @@ describe('in virtual time', () => {
       ...[{ maxItems: 0 }, { fixed: 1 }].map((options) => () => queue(own, 'mails', options as never)),
       ...[undefined, 1n, 'x'.repeat(65_536)].map((value) => () => mails.add(value)),
       ...[{ priority: 10 }, { delayMs: -1 }, { id: '' }, { id: 7 }, 5].map((options) => () => mails.add(1, options as never)),
+      ...[{ at: 5 }, { at: new Date(Number.NaN) }, { at: new Date(), delayMs: 0 }, { replace: true }].map(
+        (options) => () => mails.add(1, options as never),
+      ),
+      ...[{ at: new Date('+010000-01-01') }, { delayMs: Number.POSITIVE_INFINITY }].map((options) => () => mails.add(1, options)),
+      ...['', 7, undefined, { id: 'a' }].map((id) => () => mails.remove(id as never)),
+      () => mails.remove('a', { force: true } as never),
       ...[{ concurrency: 0 }, { maxAttempts: 1.5 }, { timeLimitMs: 0 }, { retries: 2, maxAttempts: 2 }].map(
         (options) => () => mails.consume(fail, options as never),
       ),

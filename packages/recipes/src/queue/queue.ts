@@ -1,3 +1,4 @@
+import { types } from 'node:util';
 import { ConclaveError, type JsonValue, type Namespace } from '@conclave/sdk';
 import { notGenerator, randomId, withCaller } from '@conclave/sdk/internal';
 import { assertClient, hasLoneSurrogate, toName } from '../core/arguments.ts';
@@ -5,24 +6,39 @@ import { quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { offlineClient } from '../core/offline.ts';
-import { aBoolean, type CallOptions, callRules, OptionTable, requestOf, rule, shared, wholeNumber } from '../core/options.ts';
+import { aBoolean, assertValue, type CallOptions, callRules, OptionTable, requestOf, rule, shared, wholeNumber } from '../core/options.ts';
 import { retryRuleOf, retryRules } from '../core/retry-rule.ts';
 import { Consumer, type ConsumerSettings } from './consumer.ts';
 import { FixedStore } from './fixed-store.ts';
 import { type ItemStore, SharedStore } from './item-store.ts';
-import type { QueueAdded, QueueAddOptions, QueueBody, QueueConsumeOptions, QueueConsumer, WorkQueue, WorkQueueOptions } from './types.ts';
+import type {
+  QueueAdded,
+  QueueAddOptions,
+  QueueBody,
+  QueueConsumeOptions,
+  QueueConsumer,
+  QueueRemoved,
+  WorkQueue,
+  WorkQueueOptions,
+} from './types.ts';
 
 const valueBytesMax = 64 * 1_024;
 const idCharactersMax = 200;
 const maxAttemptsDefault = 5;
+/** Start of the year 10000. The key of a delayed entry has a fixed number of digits for its time. */
+const dueMsLimit = 253_402_300_800_000;
 
+const anId = rule(`text of 1 to ${idCharactersMax} whole characters`, isId);
 const queueOptions = new OptionTable<WorkQueueOptions>('queue', { maxItems: wholeNumber(1, 1_000_000), fixed: aBoolean });
 const addOptions = new OptionTable<QueueAddOptions>('add', {
   priority: wholeNumber(0, 9),
-  delayMs: shared.retryDelayMs,
-  id: rule(`text of 1 to ${idCharactersMax} whole characters`, isId),
+  delayMs: rule('a number of milliseconds from 0', (value) => typeof value === 'number' && value >= 0),
+  at: rule('a valid Date', (value) => types.isDate(value) && !Number.isNaN(value.getTime())),
+  id: anId,
+  replace: aBoolean,
   ...callRules,
 });
+const removeOptions = new OptionTable<CallOptions>('remove', callRules);
 const countsOptions = new OptionTable<CallOptions>('counts', callRules);
 const consumeOptions = new OptionTable<QueueConsumeOptions>('consume', {
   ...callRules,
@@ -79,6 +95,10 @@ class OpenQueue<T> implements WorkQueue<T> {
     return writtenBeforeDrained(this.#client, `an add to the queue "${this.name}"`, this.#add(value, options));
   }
 
+  remove(id: string, options: CallOptions = {}): Promise<QueueRemoved> {
+    return writtenBeforeDrained(this.#client, `a removal from the queue "${this.name}"`, this.#remove(id, options));
+  }
+
   consume(first: QueueBody<T> | QueueConsumeOptions, second?: QueueBody<T> | QueueConsumeOptions): Promise<QueueConsumer> {
     return quietAtClose(typeof first === 'function' ? this.#consume(second ?? {}, first) : this.#consume(first, second));
   }
@@ -89,17 +109,33 @@ class OpenQueue<T> implements WorkQueue<T> {
 
   async #add(value: T, given: QueueAddOptions): Promise<QueueAdded> {
     const options = addOptions.check(given);
-    const unique = `${this.#idPrefix}-${(++this.#lastId).toString(36).padStart(6, '0')}`;
-    const { priority = 0, delayMs = 0, id = unique } = options;
-    const addedAt = new Date(this.#client.runtime.wall()).toJSON();
-    const entry = { id, priority, addedAt, attempts: 0, error: null, failedAt: null };
-    const addition = { entry, text: this.#textOf(value), delayMs, unique };
+    const unique = this.#nextUnique();
+    const { priority = 0, id = unique, replace = false } = options;
+    if (replace && options.id === undefined) throw invalidArgument('replace needs the option id, which names the item to replace');
+    const nowMs = this.#client.runtime.wall();
+    const entry = { id, priority, addedAt: new Date(nowMs).toJSON(), attempts: 0, error: null, failedAt: null };
+    const addition = { entry, text: this.#textOf(value), delayMs: delayOf(options, nowMs), dueMs: options.at?.getTime(), replace, unique };
     try {
       const state = await this.#store.add(addition, requestOf(options));
       return state === undefined ? { id, isNew: true } : { id, isNew: false, state };
     } catch (error) {
       throw withCaller(error);
     }
+  }
+
+  async #remove(id: string, given: CallOptions): Promise<QueueRemoved> {
+    assertValue('the id of the item', id, anId);
+    const options = removeOptions.check(given);
+    try {
+      const state = await this.#store.remove({ id, unique: this.#nextUnique() }, requestOf(options));
+      return { isRemoved: state !== 'running' && state !== 'gone', state };
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  #nextUnique(): string {
+    return `${this.#idPrefix}-${(++this.#lastId).toString(36).padStart(6, '0')}`;
   }
 
   async #consume(given: QueueConsumeOptions | QueueBody<T>, body: unknown): Promise<QueueConsumer> {
@@ -127,6 +163,13 @@ class OpenQueue<T> implements WorkQueue<T> {
     if (bytes <= valueBytesMax) return text;
     throw invalidArgument(`${subject} has ${bytes} bytes, and the limit is ${valueBytesMax}: store it elsewhere, and add its address`);
   }
+}
+
+function delayOf({ delayMs, at }: QueueAddOptions, nowMs: number): number {
+  if (at !== undefined && delayMs !== undefined) throw invalidArgument('add takes either at or delayMs: leave one of them out');
+  const delay = at === undefined ? (delayMs ?? 0) : Math.max(0, at.getTime() - nowMs);
+  if (nowMs + delay < dueMsLimit) return delay;
+  throw invalidArgument(`an item must be due before the year 10000: check the unit of ${at === undefined ? 'delayMs' : 'the time in at'}`);
 }
 
 function settingsOf(options: QueueConsumeOptions): ConsumerSettings {

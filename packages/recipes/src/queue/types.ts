@@ -12,10 +12,17 @@ export interface WorkQueueOptions {
 export interface QueueAddOptions extends CallOptions {
   /** Priority from 0 to 9. Items with a higher priority go first. Default: 0. */
   readonly priority?: number | undefined;
-  /** Time before the item is handed out, in milliseconds, up to a year. Default: 0. */
+  /** Time before the item is handed out, in milliseconds. Default: 0. */
   readonly delayMs?: number | undefined;
-  /** Id of up to 200 characters. While the queue has an item with this id, nothing is added. Default: a random id. */
+  /** Time at which the item is handed out, before the year 10000, in place of `delayMs`. A time that has passed means now. */
+  readonly at?: Date | undefined;
+  /** Id of up to 200 characters. While the queue has an item with this id, nothing is added, except with `replace`. Default: a random id. */
   readonly id?: string | undefined;
+  /**
+   * Replaces a waiting or delayed item with this `id` in one transaction, also in a full queue. Nothing of the old item stays: its
+   * value, time, priority and attempts are those of a new one. Costs as much as {@link WorkQueue.remove}. Default: false.
+   */
+  readonly replace?: boolean | undefined;
   /** Maximum time for which the call waits for the store, in milliseconds. Default: the `deadlineMs` of the client for each request. */
   readonly timeoutMs?: number | undefined;
 }
@@ -23,13 +30,21 @@ export interface QueueAddOptions extends CallOptions {
 /** Result of {@link WorkQueue.add}. */
 export interface QueueAdded {
   readonly id: string;
-  /** False if the queue already had an item with this id, which stays as it is. */
+  /** False if the queue already had an item with this id. That item stays as it is, except with `replace`. */
   readonly isNew: boolean;
   /**
    * State of the item that the queue already had; missing if the item is new. `waiting` includes a delay. Only a waiting item is
    * certain to be worked on after this call.
    */
   readonly state?: 'waiting' | 'running' | 'dead';
+}
+
+/** Result of {@link WorkQueue.remove}. */
+export interface QueueRemoved {
+  /** True if this call has deleted the item. False if it is running or gone. */
+  readonly isRemoved: boolean;
+  /** State in which the call has found the item. `gone` means that it has finished, was removed, or never existed. */
+  readonly state: 'waiting' | 'delayed' | 'running' | 'dead' | 'gone';
 }
 
 /** Numbers of the items of a queue. */
@@ -127,7 +142,8 @@ export interface QueueConsumer extends AsyncDisposable {
  * const mails = await queue<{ to: string }>(client, 'mails');
  * await mails.add({ to: 'ada@example.com' }, { priority: 9 });
  * await mails.add({ to: 'bob@example.com' }, { id: 'reminder-42', delayMs: 3_600_000 });
- * console.log(await mails.counts());
+ * await mails.add({ to: 'bob@example.com' }, { id: 'reminder-42', at: new Date('2040-01-01T09:00Z'), replace: true });
+ * console.log(await mails.remove('reminder-42'), await mails.counts());
  * const consumer = await mails.consume({ concurrency: 4 }, ({ value, attempt }) => console.log(value.to, attempt));
  * await consumer.close();
  * ```
@@ -139,9 +155,17 @@ export interface WorkQueue<T> {
    * with the outcome `unknown`, the item may have been added. Refuses a value that JSON cannot represent, such as a Set,
    * and warns if only a part of the value would be lost.
    *
-   * @throws ConclaveError `queue-full`, `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
+   * @throws ConclaveError `conflict` if `replace` meets an item that is `running` or `dead`, which `details.state` tells.
+   * Also `queue-full`, `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
    */
   add(value: T, options?: QueueAddOptions): Promise<QueueAdded>;
+  /**
+   * Deletes a waiting, delayed or dead item, and leaves a running one alone. The journal does not record it. To find the item, the
+   * server visits all waiting and delayed ones. After an error with the outcome `unknown`, the item may have been removed.
+   *
+   * @throws ConclaveError `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
+   */
+  remove(id: string, options?: CallOptions): Promise<QueueRemoved>;
   /**
    * Calls the body for each item that this consumer gets. Resolves once the store knows the consumer.
    *

@@ -17,6 +17,7 @@ test('operations that only delete work with a warning, and the others fail', asy
   await ops.config.set({ service: 'cart' }, 'a', 1);
   await ops.counters.set('visits', 1);
   const mails = await queue(client, 'mails');
+  await mails.add('timer', { id: 'timer', delayMs: 3_600_000 });
   const fill = async (): Promise<never> => {
     for (;;) await mails.add('x'.repeat(60_000));
   };
@@ -30,6 +31,7 @@ test('operations that only delete work with a warning, and the others fail', asy
   await ops.semaphores.release('exports', { token: permit.token });
   await ops.config.unset({ service: 'cart' }, 'a');
   await ops.counters.remove('visits');
+  expect(await mails.remove('timer')).toEqual({ isRemoved: true, state: 'delayed' });
   await ops.queues.purge('mails');
   expect(await mails.counts()).toMatchObject({ waiting: 0 });
   await expect.poll(() => warnings.all.filter(({ code }) => code === 'CONCLAVE_CHANGE_NOT_RECORDED')).toHaveLength(5);

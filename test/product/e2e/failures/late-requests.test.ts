@@ -43,6 +43,47 @@ test('an add that is repeated with its own id is not followed by its first reque
   expect(await mails.counts()).toMatchObject({ waiting: 0 });
 });
 
+test('a timer that was removed does not come back with the first request of its add', async () => {
+  await using server = await startServer();
+  const patience = new AbortController();
+  const wire = delaying(server.transport, 'ada@example.com', () => patience.abort());
+  await using client = await connectOver(wire.transport);
+  const mails = await queue(client, 'mails');
+  await expect(mails.add('ada@example.com', { id: '7', signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
+  expect(await mails.remove('7')).toEqual({ isRemoved: false, state: 'gone' });
+  await wire.deliver();
+  expect(await mails.counts()).toMatchObject({ waiting: 0 });
+});
+
+test('a late request of remove does not take an item that was added again', async () => {
+  await using server = await startServer();
+  const patience = new AbortController();
+  const wire = delaying(server.transport, 'conclave/once/', () => patience.abort());
+  await using direct = await connectOver(server.transport);
+  await (await queue(direct, 'mails')).add('ada', { id: '7' });
+  await using client = await connectOver(wire.transport);
+  const mails = await queue(client, 'mails');
+  await expect(mails.remove('7', { signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
+  expect(await mails.add('ada', { id: '7' })).toMatchObject({ state: 'waiting' });
+  await wire.deliver();
+  expect(await mails.counts()).toMatchObject({ waiting: 1 });
+});
+
+test('a late request of a replacement does not undo the next one of another process', async () => {
+  await using server = await startServer();
+  const patience = new AbortController();
+  const wire = delaying(server.transport, 'ada@example.com', () => patience.abort());
+  await using direct = await connectOver(server.transport);
+  await using client = await connectOver(wire.transport);
+  const other = await queue(direct, 'mails');
+  await other.add('first', { id: '7', delayMs: 3_600_000 });
+  const late = (await queue(client, 'mails')).add('ada@example.com', { id: '7', replace: true, signal: patience.signal });
+  await expect(late).rejects.toMatchObject({ outcome: 'unknown' });
+  await other.add('last', { id: '7', delayMs: 3_600_000, replace: true });
+  await wire.deliver();
+  expect(await other.counts()).toMatchObject({ waiting: 0, delayed: 1 });
+});
+
 test('a key that a session has released does not stay when its first request arrives', async () => {
   await using server = await startServer();
   const wire = delaying(server.transport, 'workers/7');

@@ -62,6 +62,9 @@ const uses: Record<string, (client: Namespace, name: string) => Promise<unknown>
   },
   async queue(client, name) {
     const items = await queue(client, name);
+    await items.add('first', { id: 'timer', delayMs: 3_600_000 });
+    await items.add('second', { id: 'timer', at: new Date('2200-01-01'), replace: true });
+    expect(await items.remove('timer')).toEqual({ isRemoved: true, state: 'delayed' });
     await items.add('item');
     await using _consumer = await items.consume(nothing);
     await eventually('the empty queue', async () => Object.values(await items.counts()).every((count) => count === 0));

@@ -1,6 +1,6 @@
 /** Changes by an operator that take one transaction, together with their entry in the journal. */
 
-import { ConclaveError, get, type KeyValue, list, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { ConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { withCaller } from '@conclave/sdk/internal';
 import { nameOfPart, namePart, type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
@@ -11,10 +11,10 @@ import { authorshipIn } from '../../core/journal/journal.ts';
 import { recordedChange, recordedUndo } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../../core/key-store.ts';
 import type { Changed, ChangeOptions, Operator } from '../../core/operator.ts';
+import { locate, whereabouts } from '../../queue/item-search.ts';
 import {
   count,
   countIn,
-  deadKey,
   entryIn,
   fieldsOf,
   keys,
@@ -60,9 +60,6 @@ interface Wanted {
   readonly id: string;
   readonly request: RequestOptions;
 }
-
-/** Present state of an item. A waiting or delayed one has no entry here, because finding it needs a search. */
-type Whereabouts = { readonly kind: 'gone' | 'queued' } | { readonly kind: 'dead' | 'running'; readonly entry: KeyValue };
 
 /** Priority that `runItem` gives an item. It goes last in that priority, because consumers do not return to earlier positions. */
 const urgent = 9;
@@ -203,34 +200,21 @@ async function findSeen({ space, request }: Wanted, seen: Exclude<QueueItemTarge
   return entry?.modRevision === revision ? entry : undefined;
 }
 
-async function findById(wanted: Wanted): Promise<KeyValue | undefined> {
-  const { space, id, request } = wanted;
-  const now = await whereabouts(wanted);
-  if (now.kind !== 'queued') return 'entry' in now ? now.entry : undefined;
-  for await (const { key } of space.scan(prefix(keys.waiting), { ...request, keysOnly: true }))
-    if (key.endsWith(`/${namePart(id)}`)) return await space.get(key, request);
-  return undefined;
-}
-
-async function whereabouts({ space, id, request }: Wanted): Promise<Whereabouts> {
-  const [value, dead, claims] = await space
-    .txn()
-    .then(count(valueKey(id)), get(deadKey(id)), list(prefix(keys.claims)))
-    .commit(request);
-  if (dead !== undefined) return { kind: 'dead', entry: dead };
-  const claim = claims?.kvs.find((kv) => entryIn(kv).id === id);
-  if (claim !== undefined) return { kind: 'running', entry: claim };
-  return { kind: value?.count === 0 ? 'gone' : 'queued' };
+async function findById({ space, id, request }: Wanted): Promise<KeyValue | undefined> {
+  const { entry } = await locate(space, id, () => request);
+  // The key of a claim may hold another item by now.
+  return entry === undefined || stateOf(entry.key) === 'running' ? entry : await space.get(entry.keyBytes, request);
 }
 
 /** Returns the error that says what has become of an item. */
-async function movedOn(wanted: Wanted, subject: string): Promise<ConclaveError> {
-  const now = await whereabouts(wanted);
-  if (now.kind === 'gone')
+async function movedOn({ space, id, request }: Wanted, subject: string): Promise<ConclaveError> {
+  const { value, entry } = await whereabouts(space, id, request);
+  if (entry === undefined && value === undefined)
     return conflict(`${subject} does not exist, so nothing was changed: it may have finished, or was removed`, 'gone');
-  if (now.kind === 'dead') return conflict(`${subject} has failed since, and is now a dead letter, so nothing was changed`, 'dead');
-  if (now.kind !== 'running') return conflict(`${subject} has moved to another place in the queue, so nothing was changed`, 'waiting');
-  const owner = await wanted.space.get(keys.consumers + ownerOf(now.entry), wanted.request);
+  if (entry === undefined) return conflict(`${subject} has moved to another place in the queue, so nothing was changed`, 'waiting');
+  if (stateOf(entry.key) === 'dead')
+    return conflict(`${subject} has failed since, and is now a dead letter, so nothing was changed`, 'dead');
+  const owner = await space.get(keys.consumers + ownerOf(entry), request);
   if (owner === undefined)
     return conflict(`${subject} is held by a consumer that has died, so nothing was changed: the next free consumer returns it`, 'running');
   const process = processIn(fieldsOf(owner));

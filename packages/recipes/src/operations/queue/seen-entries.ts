@@ -47,8 +47,8 @@ async function movedAmong(ids: ReadonlySet<string>, { space, seenAt, options }: 
   const moved = new Set<string>();
   for (let at = 0; at < earlier.length; at += batchSize) {
     const valueKeys = earlier.slice(at, at + batchSize).map((id) => keys.values + id);
-    // A newer value belongs to a new item with the id of one that has finished.
-    for (const value of await readKeys(space, valueKeys, options)) if (value && value.createRevision <= seenAt) moved.add(idPartOf(value));
+    // A newer value belongs to a new item with the id of one that has finished or was replaced.
+    for (const value of await readKeys(space, valueKeys, options)) if (value && value.modRevision <= seenAt) moved.add(idPartOf(value));
   }
   return moved;
 }
