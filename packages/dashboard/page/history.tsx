@@ -119,6 +119,7 @@ function Summary({ change }: { change: Change }) {
   if (first === undefined || !showsValues(change, view)) return null;
   const isShort = ({ old, value }: ChangeEdit): boolean => [old, value].every((text) => (text?.length ?? 0) <= 40);
   if (edits.length === 1 && first.hidden !== null) return <Muted>{hiddenText(first)}</Muted>;
+  if (change.kind === 'lock') return <>{first.summary}</>;
   // The note of a change of many items is no value that a person has set, and only its count matters.
   if (change.kind === 'queue' && first.key.endsWith('/note') && first.value !== null) return <>{first.summary}</>;
   if (edits.length === 1 && isShort(first))

@@ -35,7 +35,9 @@ export function HolderDialog({ action, name, token, title, verb, done, children 
     <Dialog
       title={title}
       verb={verb}
-      done={({ otherLocks }) => (otherLocks.length > 0 ? `${done} The holder also loses ${otherLocks.join(', ')}.` : done)}
+      done={({ owner, otherLocks }) =>
+        otherLocks.length > 0 ? `${done} The ${owner === undefined ? 'holder' : 'owner'} also loses ${otherLocks.join(', ')}.` : done
+      }
       isDangerous
       journal="recorded"
       run={run}
@@ -50,11 +52,16 @@ export function HolderDialog({ action, name, token, title, verb, done, children 
   );
 }
 
-function effectsOf({ otherLocks, attachedKeys, attachedKeyCount }: HolderRemoved): string[] {
+function effectsOf({ owner, otherLocks, attachedKeys, attachedKeyCount }: HolderRemoved): string[] {
   const unnamed = attachedKeyCount - attachedKeys.length;
   const keys = [...attachedKeys.map((key) => cut(key, 200)), ...(unnamed > 0 ? [count(unnamed, 'other key')] : [])].join(', ');
+  const names = otherLocks.join(', ');
+  const loss =
+    owner === undefined
+      ? `The holder also loses ${names}, and frees that once its work has ended.`
+      : `The owner also loses ${names}, at the same moment.`;
   return [
-    ...(otherLocks.length > 0 ? [`The holder also loses ${otherLocks.join(', ')}, and frees that once its work has ended.`] : []),
+    ...(otherLocks.length > 0 ? [loss] : []),
     ...(attachedKeyCount > 0 ? [`Its lease ends too, unless the application has supplied it. That deletes ${keys}.`] : []),
   ];
 }

@@ -103,20 +103,28 @@ function graphOf(locks: readonly LockRow[]): Graph {
     boxes.set(box.id, box);
     return box.id;
   };
-  const processOf = ({ process, lease }: Contender): string =>
-    add(
-      process === null
-        ? { id: `lease ${lease}`, title: 'unknown process', detail: `lease ${lease}` }
-        : { id: JSON.stringify(process), title: process.application, detail: `${cut(process.host, 14)} · pid ${process.pid}` },
-    );
+  const processOf = ({ process, lease, owner }: Contender): string =>
+    owner !== undefined
+      ? add({ id: `owner ${owner}`, title: owner, detail: 'owner' })
+      : add(
+          process === null
+            ? { id: `lease ${lease}`, title: 'unknown process', detail: `lease ${lease}` }
+            : { id: JSON.stringify(process), title: process.application, detail: `${cut(process.host, 14)} · pid ${process.pid}` },
+        );
   const waitingParties = new Set(locks.flatMap(({ waiters }) => waiters.map(({ process }) => JSON.stringify(process))));
+  const holdingParties = new Set(locks.flatMap(({ holder }) => (holder?.process && holder.owner === undefined ? processOf(holder) : [])));
   const isWaiting = ({ process }: Contender): number => Number(waitingParties.has(JSON.stringify(process)));
   for (const { name, holders, holding, waiters, waiting, blockedBy, isDeadlocked } of locks.toSorted((one, other) =>
     one.name < other.name ? -1 : 1,
   )) {
     const lock = add({ id: `lock ${name}`, title: name, href: linkTo('locks', { name }), isDeadlocked });
     const join = (from: string, to: string, label: Arrow['label']) => arrows.set(`${from} ${to}`, { from, to, label, isDeadlocked });
-    for (const waiter of waiters.slice(0, waitersMax)) join(processOf(waiter), lock, 'waits for');
+    for (const waiter of waiters.slice(0, waitersMax)) {
+      join(processOf(waiter), lock, 'waits for');
+      // A deadlock may lead through the process that waits for an owner.
+      const asker = JSON.stringify(waiter.process);
+      if (waiter.owner !== undefined && holdingParties.has(asker)) join(asker, lock, 'waits for');
+    }
     if (waiting > waitersMax) join(add({ id: `more ${name}`, title: `${waiting - waitersMax} more` }), lock, 'waits for');
     // A reader that also waits may be part of a deadlock, so it is drawn first.
     const drawn = holders.rows.toSorted((one, other) => isWaiting(other) - isWaiting(one)).slice(0, readersMax);

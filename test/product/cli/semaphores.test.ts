@@ -1,3 +1,4 @@
+import { lock } from '@conclave/recipes';
 import { readLock, semaphore } from '@conclave/recipes/kit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
@@ -28,6 +29,18 @@ onEveryTarget('conclave', (target) => {
     const { signal, token } = first;
     expect(await output(`semaphores release exports ${token} --yes`)).toContain('Released a permit');
     await expect.poll(() => signal.aborted, patiently).toBe(true);
+  });
+
+  test('locks shows an owner with its time left, and releases all its names', async () => {
+    await lock(target.namespace, ['cart/1', 'cart/2'], { owner: 'checkout-7', ttlSeconds: 60 });
+    await lock(target.namespace, ['cart/1', 'cart/2'], { owner: 'checkout-7', ttlSeconds: 7_000 });
+    expect(await output('locks')).toMatch(/cart\/2\s+the owner checkout-7 \(1h\d+m left\)/);
+    expect(await output('locks cart/1')).toMatch(/holder\s+the owner checkout-7 \(1h\d+m left\)/);
+    for (const wait of ['--no-wait', '--wait 300ms'])
+      expect((await run(`lock cart/1 ${wait} -- true`)).stderr).toContain('held by the owner checkout-7');
+    expect(await output('locks release cart/1 --yes')).toMatch(/from the owner checkout-7.*also loses "cart\/2", at the same moment/s);
+    expect(await output('locks')).toContain('No lock is held.');
+    expect(await output('changes --kind lock')).toContain('taken from the owner checkout-7');
   });
 
   test('locks shows the readers of a lock as its holders', async () => {

@@ -65,6 +65,24 @@ test('names the other name of a lock in the dialog and in the journal', async ()
   await it.page.getByRole('link', { name: 'accounts/2, accounts/1' }).waitFor();
 });
 
+test('shows an owner with its time left, and releases all its names', async () => {
+  const it = await start();
+  const { page } = it;
+  await lock(it.client, ['cart/1', 'cart/2'], { owner: 'checkout-7', ttlSeconds: 7_000 });
+  const next = lock(it.client, 'cart/1', { owner: 'checkout-8', ttlSeconds: 600 });
+  await show(page, 'locks?q=checkout-7');
+  await page.getByRole('row', { name: /cart\/2.*owner checkout-7 · ends in\s1\s?h/ }).waitFor();
+  for (const owner of ['checkout-7', 'checkout-8']) await page.locator('.graph text').getByText(owner).waitFor();
+  expect(await violationsOf(page)).toEqual([]);
+  await it.open('Release cart/2');
+  await it.dialog.getByText('The owner also loses cart/1, at the same moment.').waitFor();
+  expect(await it.dialog.textContent()).toContain('from the owner checkout-7');
+  await it.confirm();
+  await next;
+  await show(page, 'changes');
+  await page.getByText('taken from the owner checkout-7').first().waitFor();
+});
+
 test('names the keys on the lease of a permit or a leader, and asks again if there are new ones', async () => {
   const it = await start();
   const attach = (key: string, held: { key: string }) => it.client.put(key, '', { lease: BigInt(`0x${held.key.split('/').at(-1)}`) });

@@ -27,6 +27,7 @@ interface Turn {
 
 interface Holder {
   readonly process?: ProcessInfo | null;
+  readonly owner?: string;
   /** Value of a leader. */
   readonly value?: string;
 }
@@ -195,8 +196,9 @@ async function takeTurn(subject: string, input: Input, cli: Context, contend: (t
   }
 }
 
-function taken(subject: string, { wait }: Input, { process: owner, value }: Holder): Failure {
-  const holder = owner ? `${owner.application} on ${owner.host}, pid ${owner.pid}` : value || 'another process';
+function taken(subject: string, { wait }: Input, { process: asker, owner, value }: Holder): Failure {
+  const other = asker ? `${asker.application} on ${asker.host}, pid ${asker.pid}` : value || 'another process';
+  const holder = owner === undefined ? other : `the owner ${owner}`;
   const state = wait ? `after ${duration(wait)}, ${subject} is still held` : `${subject} is held`;
   return new Failure('taken', `${state} by ${holder}, so the program was not started`, 'Try again later, or allow more time with --wait.');
 }

@@ -4,13 +4,16 @@ import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
 import { alsoFreed } from '../output/also-freed.ts';
 import { line, table, type View } from '../output/layout.ts';
-import { age, count, processName, type Text, tinted } from '../output/text.ts';
+import { age, brief, count, processName, type Text, timeLeft, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
 
 const release: Command<{ name: string; token?: string }> = {
   name: 'release',
   summary: 'Take a lock from its holder, so that the next waiter gets it',
-  details: ['The holder is told that it has lost the lock, but its work may go on. A holder in Go is not told. This cannot be undone.'],
+  details: [
+    'The holder is told that it has lost the lock, but its work may go on. A holder in Go is not told. This cannot be undone.',
+    'An owner is not told either, and all names of its lock are freed at once.',
+  ],
   examples: [['Free a lock whose holder hangs', "conclave locks release accounts/42 --reason 'the holder hangs'"]],
   arguments: { '<name>': 'Name of the lock' },
   options: {
@@ -28,24 +31,27 @@ const release: Command<{ name: string; token?: string }> = {
     if (token !== undefined && token !== holder.token)
       throw new Failure('conflict', `the holder of "${name}" has the token ${holder.token}, not ${token}, so nothing was changed`);
     const plan = [
-      line(`This takes the lock "${name}" from `, processName(holder.process), ', whose work may go on.'),
+      line(`This takes the lock "${name}" from `, who(holder), ', whose work may go on.'),
       coReaders.length > 0
         ? `It stays with ${count(coReaders.length, 'other reader')}; --token chooses among them.`
         : waiters[0]
-          ? line('The next holder is ', processName(waiters[0].process), '.')
+          ? line('The next holder is ', who(waiters[0]), '.')
           : 'Nobody waits for it.',
       alsoFreed(await ops.locks.release(name, { token: holder.token, preview: true, ...cli.request })),
     ];
     if (!(await cli.confirm('Release it?', plan, { lock }))) return;
     const changed = await ops.locks.release(name, { token: holder.token, ...cli.change });
-    cli.show(changed, [line(`Released "${name}" from `, processName(holder.process), '.'), alsoFreed(changed)]);
+    cli.show(changed, [line(`Released "${name}" from `, who(holder), '.'), alsoFreed(changed)]);
   },
 };
 
 export const locks: Command<{ name?: string; prefix?: string[] }> = {
   name: 'locks',
   summary: 'Show who holds each lock, since when, and who waits',
-  details: ['The time shown is when the process asked for the lock. Go clients and etcdctl show as unknown, and so may an older version.'],
+  details: [
+    'The time shown is when the process asked for the lock. Go clients and etcdctl show as unknown, and so may an older version.',
+    'The lock of an owner shows its owner and the time left. Among more than 500, pass a name to see its time.',
+  ],
   examples: [
     ['Which locks are held, and is there a deadlock?', 'conclave locks'],
     ['Who holds this lock, since when, and who waits?', 'conclave locks accounts/42'],
@@ -87,7 +93,7 @@ function overview(all: readonly LockInfo[]): View {
     name,
     holder === null
       ? tinted('bad', `blocked by the key ${blockedBy}`)
-      : [processName(holder.process), holder.isReader ? ` (${count(1 + coReaders.length, 'reader')})` : ''],
+      : [who(holder), timeLeft(holder.expiresAt), holder.isReader ? ` (${count(1 + coReaders.length, 'reader')})` : ''],
     age(holder?.askedAt),
     waiters.length,
     holder?.token ?? null,
@@ -97,13 +103,7 @@ function overview(all: readonly LockInfo[]): View {
 
 function queue(name: string, lock: LockInfo | undefined): View {
   if (lock === undefined) return `The lock "${name}" is free.`;
-  const row = (place: Text, { process, askedAt, token, lease }: Contender): Text[] => [
-    place,
-    processName(process),
-    age(askedAt),
-    token,
-    lease,
-  ];
+  const row = (place: Text, one: Contender): Text[] => [place, [who(one), timeLeft(one.expiresAt)], age(one.askedAt), one.token, one.lease];
   const waiting = lock.waiters.map((waiter, at) => row(`waiter ${at + 1}${waiter.isReader ? ' (reader)' : ''}`, waiter));
   const holders = lock.holder ? [lock.holder, ...(lock.coReaders ?? [])] : [];
   return [
@@ -115,12 +115,14 @@ function queue(name: string, lock: LockInfo | undefined): View {
   ];
 }
 
+function who({ owner, process }: Contender): Text {
+  return owner === undefined ? processName(process) : [`the owner ${brief(owner)}`, process === null ? '' : [' in ', processName(process)]];
+}
+
 function deadlocks(list: LockList): View {
   return list.deadlocks.map((steps) => [
     '',
     tinted('bad', 'Possible deadlock:'),
-    steps.map(({ lock, waiter, holder }) =>
-      line('  ', processName(waiter.process), ` waits for "${lock}", held by `, processName(holder.process)),
-    ),
+    steps.map(({ lock, waiter, holder }) => line('  ', who(waiter), ` waits for "${lock}", held by `, who(holder))),
   ]);
 }

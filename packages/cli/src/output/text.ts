@@ -83,6 +83,13 @@ export function age(time: string | null | undefined): Text {
   return { text, tone: 'plain', identity: time };
 }
 
+/** Returns the time until an ISO time as an addition, such as ` (2m5s left)`. Empty without a time. */
+export function timeLeft(time: string | null | undefined): Text {
+  if (!time) return '';
+  const ms = Date.parse(time) - Date.now();
+  return { text: ` (${ms < 1_000 ? '0s' : duration(ms)} left)`, tone: 'plain', identity: time };
+}
+
 /** Returns an ISO time to the second, with its age. */
 export function moment(time: string | null | undefined): Text {
   return time === null || time === undefined ? null : [time.replace(/\.\d+Z$/, 'Z'), ' (', age(time), ')'];

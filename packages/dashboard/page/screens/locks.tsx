@@ -4,7 +4,7 @@ import { Charts } from '../charts.tsx';
 import { useFeed, type View } from '../connection.ts';
 import { Action } from '../dialog.tsx';
 import { FindingsAbout } from '../findings.tsx';
-import { count, processName } from '../format.ts';
+import { count, cut, processName } from '../format.ts';
 import { HolderDialog } from '../holder-dialog.tsx';
 import { Badge, Card, Detail, Empty, Heading, Loaded, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
@@ -46,7 +46,7 @@ function All() {
         {(list) =>
           list.total === 0 ? (
             <Empty title="No locks are held" code={example}>
-              A lock appears here while a process holds it or waits for it.
+              A lock appears here while a process or an owner holds it or waits for it.
             </Empty>
           ) : (
             <>
@@ -76,7 +76,7 @@ function All() {
                       }) =>
                         holder ? (
                           <>
-                            <Process process={holder.process} /> {holder.isReader && <Badge>{count(holding, 'reader')}</Badge>}
+                            <Party one={holder} /> {holder.isReader && <Badge>{count(holding, 'reader')}</Badge>}
                           </>
                         ) : (
                           <Muted>nobody</Muted>
@@ -159,7 +159,7 @@ function One({ name }: { name: string }) {
                         </Badge>
                       ),
                   },
-                  { title: 'Process', cell: ({ process }) => <Process process={process} /> },
+                  { title: 'Process', cell: (one) => <Party one={one} /> },
                   { title: 'Requested', cell: ({ askedAt }) => <Time at={askedAt} /> },
                   { title: 'Fencing token', kind: 'number', cell: ({ token }) => token },
                   { title: 'Lease', cell: ({ lease }) => <code>{lease}</code> },
@@ -182,6 +182,25 @@ function One({ name }: { name: string }) {
       </Loaded>
       <Charts kind="locks" name={name} />
     </>
+  );
+}
+
+function nameOf({ owner, process }: Contender): string {
+  return owner === undefined ? processName(process) : `the owner ${cut(owner, 80)}`;
+}
+
+/** Process of a contender, or its owner with the time left. */
+function Party({ one: { owner, process, expiresAt } }: { one: Contender }) {
+  if (owner === undefined) return <Process process={process} />;
+  return (
+    <span>
+      <Badge>owner</Badge> <span title={owner}>{cut(owner, 80)}</span> {process && <Muted>in {processName(process)}</Muted>}
+      {expiresAt && (
+        <Muted>
+          · ends <Time at={expiresAt} />
+        </Muted>
+      )}
+    </span>
   );
 }
 
@@ -219,8 +238,7 @@ function Deadlocks({ deadlocks }: Pick<View<'locks'>, 'deadlocks'>) {
           <ul>
             {steps.map(({ lock, waiter, holder }) => (
               <li key={lock}>
-                {processName(waiter.process)} waits for <a href={linkTo('locks', { name: lock })}>{lock}</a>, held by{' '}
-                {processName(holder.process)}
+                {nameOf(waiter)} waits for <a href={linkTo('locks', { name: lock })}>{lock}</a>, held by {nameOf(holder)}
               </li>
             ))}
           </ul>
@@ -251,20 +269,20 @@ function Release({ lock: { name, holding, waiters }, holder }: { lock: LockRow; 
       token={holder.token}
       title={`Release ${name}?`}
       verb="Release the lock"
-      done={holding > 1 ? `${name} was taken from ${processName(holder.process)}.` : `${name} was released.`}
+      done={holding > 1 ? `${name} was taken from ${nameOf(holder)}.` : `${name} was released.`}
     >
       <p>
-        This takes the lock from {processName(holder.process)}, with the token {holder.token}
+        This takes the lock from {nameOf(holder)}, with the token {holder.token}
         {holding > 1
           ? `. It stays with ${count(holding - 1, 'other reader')}.`
           : waiters[0]
-            ? `, and gives it to ${processName(waiters[0].process)}.`
+            ? `, and gives it to ${nameOf(waiters[0])}.`
             : '.'}
         <Detail>If the holder has changed in the meantime, nothing happens.</Detail>
       </p>
       <Notice tone="warning">The holder may keep working, so two processes could work at once. This cannot be undone.</Notice>
     </HolderDialog>
   );
-  const about = holding > 1 ? `${name} from ${processName(holder.process)}, token ${holder.token}` : name;
+  const about = holding > 1 ? `${name} from ${nameOf(holder)}, token ${holder.token}` : name;
   return <Action label="Release" about={about} kind="danger" dialog={dialog} />;
 }

@@ -45,12 +45,12 @@ const contendedMax = 12;
 export function lockView({ locks, deadlocks }: LockList, window: Window): LockView {
   const deadlocked = new Set(deadlocks.flat().map(({ lock }) => lock));
   const kind: Items<LockInfo> = {
-    wordsOf: (lock) => [lock.name, ...[...holdersOf(lock), ...lock.waiters].map(({ process }) => processText(process))],
+    wordsOf: (lock) => [lock.name, ...[...holdersOf(lock), ...lock.waiters].flatMap(({ process, owner }) => [processText(process), owner])],
     hasTrouble: ({ waiters }) => waiters.length > 0,
   };
   const holdersIn = (lock: LockInfo): Rows<Contender> => {
     const all = holdersOf(lock);
-    const words: Items<Contender> = { wordsOf: ({ process }) => [lock.name, processText(process)] };
+    const words: Items<Contender> = { wordsOf: ({ process, owner }) => [lock.name, processText(process), owner] };
     const isOwnPage = window.name !== undefined;
     const found = rowsOf(all, { search: all.length > 1 ? window.search : undefined, offset: isOwnPage ? window.offset : 0 }, words);
     // The list may have found the lock by a waiter.

@@ -25,8 +25,9 @@ import { filterRules, type NameFilter, prefixRule, Selection } from '../core/lis
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
 import { aBoolean, anything, type CallOptions, type Rules } from '../core/options.ts';
 import { presenceRootOf } from '../core/presence/presence.ts';
-import { askerIn, isReader } from './holder.ts';
+import { askerIn, isReader, ownershipIn } from './holder.ts';
 import { readerPart } from './kind.ts';
+import { OwnerTimes, type TimedKey } from './owner-times.ts';
 
 /** Holder or waiter of a lock, or leader or candidate of an election. */
 export interface Contender {
@@ -35,7 +36,10 @@ export interface Contender {
   readonly token: string;
   /** Id of the lease in hex. */
   readonly lease: string;
-  /** Null for Go, version 0.1.0 and `identity: false`. In an election, also for the releases and roles up to 0.3.0. */
+  /**
+   * Null for Go, version 0.1.0, `identity: false` and an owner that has got its lock. In an election, also for the releases and roles up
+   * to 0.3.0.
+   */
   readonly process: ProcessInfo | null;
   /** Time at which the process asked for the lock, by its own clock. It may have got the lock later. */
   readonly askedAt: string | null;
@@ -43,6 +47,13 @@ export interface Contender {
   readonly value: string;
   /** Set for a read lock. */
   readonly isReader?: true;
+  /** Set for the lock of an owner. */
+  readonly owner?: string;
+  /**
+   * Set once an owner has got its lock: the time at which that ends unless it is extended, by the clock of the reader, to about a second.
+   * Null if it was not read. A list reads at least 500 such times, first of the locks with waiters, and a feed 500 more every 2 s.
+   */
+  readonly expiresAt?: string | null;
 }
 
 export interface Queue {
@@ -70,6 +81,8 @@ export interface RemoveOptions extends ChangeOptions {
 
 /** Result of removing a holder, with all else that the holder frees once it has noticed, as far as the user may read it. */
 export interface HolderRemoved extends Changed {
+  /** Set for the lock of an owner. Its `otherLocks` are freed in the same transaction. */
+  readonly owner?: string;
   /** Other names of a lock on several. With a body, they stay taken until that has ended. */
   readonly otherLocks: readonly string[];
   /** First 10 other keys on the holder's lease. They are deleted with it, unless the application has supplied that lease. */
@@ -78,8 +91,8 @@ export interface HolderRemoved extends Changed {
 }
 
 type Filter = NameFilter & QueueFilter;
-/** `withRecords` adds the records of the selected elections. */
-type Query = Filter & { readonly withRecords?: boolean };
+/** `withRecords` adds the records of the selected elections. `times` selects the locks of owners whose end is read. */
+type Query = Filter & { readonly withRecords?: boolean; readonly times?: 'all' | 'contended' };
 
 /** Keys that elections keep beside their queues, and the missing permissions for them. */
 export interface ElectionRecords {
@@ -93,6 +106,8 @@ export const waitlistFilterRules: Rules<Filter> = { ...filterRules, prefixes: pr
 /** Rules for removing a holder. A missing token gets an error message of its own. */
 export const removeRules: Rules<Omit<RemoveOptions, keyof CallOptions>> = { ...authorshipRules, token: anything, preview: aBoolean };
 
+/** Sessions and other records of Conclave can have the form of a contender's key. */
+const recordName = /conclave\/(?:session$|[a-z-]+\/1\/)/;
 const valueCharactersMax = 4_096;
 const attachedKeysMax = 10;
 /** Number of reads in one transaction. Servers allow 128 by default. */
@@ -102,6 +117,8 @@ const callsMax = 64;
 const askedLeasesMax = 500;
 /** Number of scanned keys that cost the store as much as one call for a lease. */
 const keysPerCall = 20;
+/** Age up to which a lease without keys may be about to get those of an owner. */
+const freshSeconds = 2;
 /** Interval at which a feed looks at blocked queues and at the time again. */
 const refreshMs = 2_000;
 
@@ -145,7 +162,7 @@ export function followQueues<T>(client: Namespace, filter: Query, answer: Answer
   });
 }
 
-/** Deletes the key of the holder if it has the token. The lease stays, because other keys may depend on it. */
+/** Deletes the key of the holder if it has the token. The lease of a process stays, because other keys may depend on it. */
 export async function removeHolder(
   operator: Operator,
   given: string,
@@ -166,9 +183,11 @@ export async function removeHolder(
   if (oldest === undefined) throw changed('has no holder');
   if (nameOf(oldest) !== name) throw changed(`has no holder, and its queue waits for the key ${oldest.key}`);
   if (oldest.createRevision !== token) throw changed(`has the holder with the token ${oldest.createRevision}, not ${token}`);
-  const isLock = askerIn(oldest.value) !== undefined || isReader(oldest);
+  const owner = ownershipIn(oldest.value)?.owner;
+  const isLock = owner !== undefined || askerIn(oldest.value) !== undefined || isReader(oldest);
   if (action === 'depose' && isLock) throw invalidArgument(`${name} is a lock: use locks.release`);
   if (action === 'release' && !isLock && oldest.value !== '') throw invalidArgument(`${name} is an election: use leaders.depose`);
+  if (owner !== undefined) return { ...(await releaseOwner(operator, oldest, options)), owner };
   // A holder stays the oldest key for as long as its key exists.
   const plan = ({ keys }: Snapshot): Writes => {
     if ((keys.get(oldest.key) as KeyValue | undefined)?.createRevision !== token)
@@ -184,6 +203,45 @@ export async function removeHolder(
   ];
   const change = { subject: name, targets: [oldest.key], plan, scope: 'locks', action, ...(places.length > 0 && { attempted }) };
   return { ...(await recordedChange(operator, change, options)), ...others };
+}
+
+/** Deletes the keys of all names of an owner's lock in one transaction, because no process would free the others. Then ends its lease. */
+async function releaseOwner(operator: Operator, holder: KeyValue, options: RemoveOptions): Promise<HolderRemoved> {
+  const { client } = operator;
+  const request = { deadlineMs: options.deadlineMs, signal: options.signal };
+  const name = nameOf(holder) as string;
+  const isPlace = (kv: KeyValue | undefined): kv is KeyValue => kv?.createRevision === holder.createRevision;
+  const refusal = (code: 'conflict' | 'permission-denied', cause: string, remedy: string): ConclaveError =>
+    new ConclaveError({ code, message: `${name} ${cause}, so nothing was changed: ${remedy}`, outcome: 'not-applied' });
+  const read = async (): Promise<KeyValue[]> => {
+    const keys = (await client.lease.timeToLive(holder.lease, { ...request, keys: true }))?.keys ?? [];
+    return (await Promise.all(keys.toSorted().map((key) => client.get(key, request)))).filter((kv) => kv !== undefined);
+  };
+  const kvs = await unlessDenied(read());
+  if (kvs === undefined)
+    throw refusal('permission-denied', 'is locked together with names that the user may not read', 'grant readwrite for all of them');
+  if (!kvs.some(({ key }) => key === holder.key)) throw refusal('conflict', 'was extended or has ended meanwhile', 'list it again');
+  const others = kvs.filter((kv) => kv.key !== holder.key && isPlace(kv));
+  const attached = kvs.filter(({ createRevision }) => createRevision !== holder.createRevision).map(({ key }) => key);
+  const freed = {
+    otherLocks: others.map((kv) => nameOf(kv) as string),
+    attachedKeys: attached.slice(0, attachedKeysMax),
+    attachedKeyCount: attached.length,
+  };
+  if (options.preview === true) return { revision: '0', ...freed };
+  const targets = [holder, ...others].map(({ key }) => key);
+  let last = holder;
+  const plan = ({ keys }: Snapshot): Writes => {
+    const now = keys.get(holder.key) as KeyValue | undefined;
+    if (!isPlace(now)) throw refusal('conflict', `no longer has the holder with the token ${holder.createRevision}`, 'list it again');
+    last = now;
+    return new Map(targets.map((key) => [key, undefined]));
+  };
+  const change = { subject: name, targets, kept: [holder.key], plan, scope: 'locks', action: 'release' };
+  const changed = await recordedChange(operator, change, options);
+  // A call that still waits revokes its own lease. A lease without keys blocks nobody, so it may also be left to expire.
+  if (ownershipIn(last.value)?.isHeld === true) await client.lease.revoke(last.lease, request).catch(() => undefined);
+  return { ...changed, ...freed };
 }
 
 /** Finds what a holder frees when it loses a key. `places` has the keys of `otherLocks`. */
@@ -234,14 +292,19 @@ function selectionOf({ name, prefix, prefixes }: Filter): Selection {
   return new Selection({ name, prefix: prefix ?? prefixes }, 'a lock or an election');
 }
 
-/** Returns the name of the queue if the key belongs to a waiter. Such a key ends with the id of its own lease. */
+/** Returns the name of the queue if the key belongs to a waiter. Such a key ends with the id of its own lease, unless it is an owner's. */
 function nameOf({ key, lease, value }: KeyValue): string | undefined {
   const suffix = `/${lease.toString(16)}`;
-  if (lease === 0n || !key.endsWith(suffix)) return undefined;
+  if (lease === 0n) return undefined;
+  if (!key.endsWith(suffix)) return mayBeOwners(key) && ownershipIn(value) !== undefined ? key.slice(0, key.lastIndexOf('/')) : undefined;
   const readerSuffix = `/${readerPart}${suffix.slice(1)}`;
   const name = key.slice(0, -(isReader({ value }) && key.endsWith(readerSuffix) ? readerSuffix : suffix).length);
-  // Sessions and other records of Conclave can have that form too.
-  return /conclave\/(?:session$|[a-z-]+\/1\/)/.test(name) && askerIn(value) === undefined ? undefined : name;
+  return recordName.test(name) && askerIn(value) === undefined ? undefined : name;
+}
+
+/** Returns whether a key has the form of an owner's, which ends with a random id. Only its value tells whether it is one. */
+function mayBeOwners(key: string): boolean {
+  return /\/[1-9a-f][\da-f]{8,15}$/.test(key) && !recordName.test(key.slice(0, key.lastIndexOf('/')));
 }
 
 /** Returns undefined if the user lacks the permission for the call. */
@@ -265,8 +328,13 @@ class Queues {
   readonly #entries = new Map<string, { readonly name: string; readonly token: bigint; readonly contender: Contender }>();
   /** Contenders before which there is no key. None can appear, because a new key is always younger. */
   readonly #unblocked = new WeakSet<Contender>();
+  /** Held keys of owners. */
+  readonly #timed = new WeakMap<Contender, TimedKey>();
+  readonly #times: OwnerTimes;
+  readonly #timesOf: Query['times'];
   /** Leases whose keys were looked up. */
   #leases: ReadonlySet<bigint> | undefined;
+  #hasSeenEmpty = false;
 
   constructor(client: Namespace, filter: Query, options: RequestOptions) {
     this.#client = client;
@@ -276,6 +344,8 @@ class Queues {
     this.#recordPrefixes = filter.withRecords === true ? selection.below(recordsRoot) : [];
     this.#name = filter.name === undefined ? undefined : String(filter.name);
     this.#options = options;
+    this.#times = new OwnerTimes(client.runtime);
+    this.#timesOf = filter.times;
   }
 
   async load(): Promise<Parts> {
@@ -283,11 +353,24 @@ class Queues {
     const { targets, revision, problems } = parts;
     const isEverything = problems.length === 0 && this.#prefixes.includes('');
     const ids = isEverything ? await unlessDenied(this.#client.lease.list(this.#options)) : undefined;
-    const ofLeases = ids === undefined || (await this.#isScanCheaper(ids.length)) ? undefined : await unlessDenied(this.#keysOf(ids));
+    const ofLeases =
+      ids === undefined || (await this.#isScanCheaper(ids.length)) ? undefined : await unlessDenied(this.#keysByLeases(ids, revision));
     const keys = ofLeases ?? (await this.#keysIn(targets, revision, ids));
+    await this.#read(keys, revision);
+    // The key of an owner that has escaped the search by moving must not be taken for data that blocks its queue.
+    if (ofLeases !== undefined) {
+      const blockers = (await this.#queues()).flatMap(({ blockedBy }) => blockedBy ?? []);
+      await this.#read(
+        blockers.filter((key) => mayBeOwners(key) && !this.#entries.has(key)),
+        revision,
+      );
+    }
+    return targets.length === 0 ? parts : await this.#loadRecords(parts);
+  }
+
+  async #read(keys: readonly string[], revision: bigint): Promise<void> {
     const found = await this.#inBatches<KeyValue | undefined>(keys.map((key) => get(key, { revision })));
     for (const kv of found) if (kv !== undefined) this.take(kv.key, kv);
-    return targets.length === 0 ? parts : await this.#loadRecords(parts);
   }
 
   /** Returns the parts together with those of the records. */
@@ -310,24 +393,43 @@ class Queues {
     if (kv === undefined || name === undefined || name !== (this.#name ?? name)) return this.#entries.delete(key);
     const { createRevision: token, lease, value } = kv;
     const { process = null, askedAt = null } = askerIn(value) ?? {};
-    const text = process === null && !isReader(kv) ? value.slice(0, valueCharactersMax) : '';
-    this.#entries.set(key, {
-      name,
-      token,
-      contender: {
-        key,
-        token: `${token}`,
-        lease: lease.toString(16),
-        process,
-        askedAt,
-        value: text,
-        ...(isReader(kv) && { isReader: true }),
-      },
-    });
+    const ownership = ownershipIn(value);
+    const contender: Contender = {
+      key,
+      token: `${token}`,
+      lease: lease.toString(16),
+      // The process that has asked first for an owner's lock does not hold it, and may be long gone.
+      process: ownership?.isHeld === true ? null : process,
+      askedAt,
+      value: process === null && ownership === undefined && !isReader(kv) ? value.slice(0, valueCharactersMax) : '',
+      ...(isReader(kv) && { isReader: true }),
+      ...(ownership && { owner: ownership.owner }),
+      ...(ownership?.isHeld === true && { expiresAt: null }),
+    };
+    if (ownership?.isHeld === true) this.#timed.set(contender, { lease, modRevision: kv.modRevision });
+    this.#entries.set(key, { name, token, contender });
     return true;
   }
 
+  /** Returns the queues, with the ends of owners' locks. */
   async current(): Promise<Queue[]> {
+    const queues = await this.#queues();
+    const timedIn = ({ contenders }: Queue): TimedKey | undefined =>
+      this.#timesOf === 'all' || (this.#timesOf === 'contended' && contenders.length > 1) ? this.#timed.get(contenders[0]) : undefined;
+    const owned = queues.filter(timedIn).sort((one, other) => other.contenders.length - one.contenders.length);
+    await this.#each(this.#times.due(owned.flatMap((queue) => timedIn(queue) ?? [])), async ({ lease, modRevision }) => {
+      const info = await unlessDenied(this.#client.lease.timeToLive(lease, this.#options));
+      if (info !== undefined) this.#times.note(lease, info.ttlSeconds, modRevision);
+    });
+    return queues.map((queue) => {
+      const timed = timedIn(queue);
+      if (timed === undefined) return queue;
+      const [first, ...rest] = queue.contenders;
+      return { ...queue, contenders: [{ ...first, expiresAt: this.#times.endOf(timed) }, ...rest] };
+    });
+  }
+
+  async #queues(): Promise<Queue[]> {
     const byName = new Map<string, [Contender, ...Contender[]]>();
     for (const { name, contender } of [...this.#entries.values()].sort((one, other) => (one.token < other.token ? -1 : 1)))
       if (byName.get(name)?.push(contender) === undefined) byName.set(name, [contender]);
@@ -347,9 +449,10 @@ class Queues {
   /** Rejects with `unavailable` if an earlier list of leases has missed a contender that existed at the revision. */
   async assertNoneMissed(revision: bigint): Promise<void> {
     if (this.#leases === undefined || this.#options.signal?.aborted === true) return;
-    const keys = await unlessDenied(this.#client.lease.list(this.#options).then((ids) => this.#keysOf(ids)));
+    const keys = await unlessDenied(this.#client.lease.list(this.#options).then((ids) => this.#keysOf(ids, revision)));
     const found = await this.#inBatches<KeyValue | undefined>((keys ?? []).map((key) => get(key)));
-    if (found.some((kv) => kv !== undefined && kv.createRevision <= revision))
+    // The key of an owner may have moved to a new lease since. The feed has then seen that write.
+    if (found.some((kv) => kv !== undefined && kv.modRevision <= revision && nameOf(kv) !== undefined && !this.#entries.has(kv.key)))
       throw new ConclaveError({
         code: 'unavailable',
         message: 'the leases were listed by a member that was behind',
@@ -364,17 +467,29 @@ class Queues {
     return count <= leaseCount * keysPerCall;
   }
 
-  /** Finds the contenders on the leases that were not looked up before, without reading other keys. */
-  async #keysOf(ids: readonly bigint[]): Promise<string[]> {
+  /** Looks again if a lease was empty or gone, because the keys of an owner may have moved from it to a new one meanwhile. */
+  async #keysByLeases(ids: readonly bigint[], revision: bigint): Promise<string[]> {
+    const first = await this.#keysOf(ids, revision);
+    if (!this.#hasSeenEmpty) return first;
+    return [...new Set([...first, ...(await this.#keysOf(await this.#client.lease.list(this.#options), revision))])];
+  }
+
+  /** Finds the contenders on the leases that were not looked up before, or were new and empty then, without reading other keys. */
+  async #keysOf(ids: readonly bigint[], revision: bigint): Promise<string[]> {
     const keys: string[] = [];
+    const done = new Set(ids);
     await this.#each(
       ids.filter((id) => this.#leases?.has(id) !== true),
       async (id) => {
         const info = await this.#client.lease.timeToLive(id, { ...this.#options, keys: true });
-        for (const key of info?.keys ?? []) if (key.endsWith(`/${id.toString(16)}`)) keys.push(key);
+        this.#hasSeenEmpty ||= !info?.keys.length;
+        if (info === undefined) return;
+        if (info.keys.length === 0 && info.grantedTtlSeconds - info.ttlSeconds <= freshSeconds) done.delete(id);
+        this.#times.note(id, info.ttlSeconds, revision);
+        for (const key of info.keys) if (key.endsWith(`/${id.toString(16)}`) || mayBeOwners(key)) keys.push(key);
       },
     );
-    this.#leases = new Set(ids);
+    this.#leases = done;
     return keys;
   }
 
@@ -387,11 +502,17 @@ class Queues {
       return digits !== undefined && (this.#leases?.has(BigInt(`0x${digits}`)) ?? digits.length > 8);
     };
     const keys: string[] = [];
+    /** Keys that can be an owner's only if the store leaves out the leases. */
+    const unsure: string[] = [];
+    let showsLeases = false;
     for (const target of targets) {
-      for await (const kv of this.#client.scan(target, { ...this.#options, revision, keysOnly: true }))
-        if (kv.lease === 0n ? endsWithId(kv.key) : nameOf(kv) !== undefined) keys.push(kv.key);
+      for await (const kv of this.#client.scan(target, { ...this.#options, revision, keysOnly: true })) {
+        showsLeases ||= kv.lease !== 0n;
+        if (kv.lease === 0n ? endsWithId(kv.key) : nameOf(kv) !== undefined || mayBeOwners(kv.key)) keys.push(kv.key);
+        else if (!showsLeases && mayBeOwners(kv.key)) unsure.push(kv.key);
+      }
     }
-    return keys;
+    return showsLeases ? keys : keys.concat(unsure);
   }
 
   async #inBatches<Result>(reads: readonly Operation[]): Promise<Result[]> {

@@ -98,8 +98,8 @@ export class DoctorOperations {
       this.#cluster,
       rechecked(client, {
         areas: ['locks', 'leaders'],
-        read: (options) => readQueues(client, { ...options, withRecords: true }, queuesIn),
-        watch: () => followQueues(client, { withRecords: true }, queuesIn),
+        read: (options) => readQueues(client, { ...options, withRecords: true, times: 'contended' }, queuesIn),
+        watch: () => followQueues(client, { withRecords: true, times: 'contended' }, queuesIn),
         examine: (all) => [
           withProblems(examineLocks(all), all.problems),
           completed('leaders', all, withAbsentLeaders(all, examineLeaders(all))),

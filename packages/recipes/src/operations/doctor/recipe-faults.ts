@@ -106,14 +106,17 @@ function blockedFault({ noun, name, waiters, blockedBy }: Blocked, holders: Read
 function longWaitOf({ name, holder, coReaders = [], waiters }: LockInfo): LongWait[] {
   if (holder === null) return [];
   const holding = (one: Contender): string =>
-    `${whoIs(one)} holds it${one.isReader ? ' for reading' : ''}${one.askedAt === null ? '' : `, and asked for it at ${one.askedAt}`}`;
+    `${whoIs(one)} holds it${one.isReader ? ' for reading' : ''}${one.expiresAt ? ` until ${one.expiresAt}` : ''}${one.askedAt === null ? '' : `, and asked for it at ${one.askedAt}`}`;
   return [
     {
       code: 'lock-slow',
       subject: name,
       title: `A process has waited for the lock ${name} for ${longWait}`,
       evidence: [...[holder, ...coReaders].map(holding), ...waiters.map((one) => `${whoIs(one)} waits${sinceOf(one)}`)],
-      cure: 'Standbys need no cure. If the holder hangs, restart it or release the lock. Its work may go on after a release.',
+      cure:
+        holder.expiresAt !== undefined
+          ? 'The lock ends by itself unless its owner extends it. If the owner no longer needs it, release it.'
+          : 'Standbys need no cure. If the holder hangs, restart it or release the lock. Its work may go on after a release.',
       command: commandLine('locks release', [name], ['--token', holder.token]),
     },
   ];
@@ -315,6 +318,7 @@ export function examineFlags({ flags, problems }: FlagList): Examination {
   );
 }
 
-function whoIs({ process, lease }: Contender): string {
+function whoIs({ process, lease, owner }: Contender): string {
+  if (owner !== undefined) return `the owner ${owner}${process === null ? '' : ` in ${processOf(process)}`}`;
   return process === null ? `the owner of lease ${lease}` : processOf(process);
 }

@@ -127,7 +127,7 @@ export function recordedElectionsIn(queues: readonly Queue[], { kvs, problems }:
 
 export function electionsIn(queues: readonly Queue[]): Pick<ElectionList, 'elections'> {
   const elections = queues
-    .filter(({ contenders }) => contenders.every(({ process, isReader }) => process === null && !isReader))
+    .filter(({ contenders }) => contenders.every(({ process, isReader, owner }) => process === null && !isReader && owner === undefined))
     .map(({ name, contenders, blockedBy }): ElectionInfo => {
       const kind = contenders.some(({ value }) => value !== '') ? 'election' : 'unknown';
       return {

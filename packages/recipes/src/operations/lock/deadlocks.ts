@@ -11,7 +11,7 @@ export interface DeadlockStep {
 const selfWaitMs = 10_000;
 const deadlocksMax = 100;
 
-/** Returns circles of processes that wait for each other. Contenders without a process count as one if they share a lease. */
+/** Returns circles of processes and owners that wait for each other. Contenders without a process count as one if they share a lease. */
 export function deadlocksIn(queues: readonly Queue[], now: number): DeadlockStep[][] {
   const byKey = new Map(queues.flatMap(({ contenders }) => contenders.map((one) => [one.key, one])));
   /** Steps by the waiting party, and by the party that it waits for. */
@@ -23,11 +23,15 @@ export function deadlocksIn(queues: readonly Queue[], now: number): DeadlockStep
     // Many readers of one process count once.
     const holders = new Map((outer === undefined ? own : [outer]).map((holder) => [partyOf(holder), holder]));
     for (const waiter of contenders.slice(own.length)) {
-      const from = partyOf(waiter);
-      const steps = waits.get(from) ?? new Map<string, DeadlockStep>();
-      for (const [to, holder] of holders) {
-        if (from === to && waiter.askedAt !== null && now - Date.parse(waiter.askedAt) < selfWaitMs) continue;
-        if (!steps.has(to)) waits.set(from, steps.set(to, { lock: name, waiter, holder }));
+      // A call with an owner holds up both that owner and its process.
+      for (const from of new Set([partyOf(waiter), processOf(waiter)])) {
+        const steps = waits.get(from) ?? new Map<string, DeadlockStep>();
+        for (const [to, holder] of holders) {
+          // The calls of one owner share its lock.
+          if (waiter.owner !== undefined && waiter.owner === holder.owner) continue;
+          if (from === to && waiter.askedAt !== null && now - Date.parse(waiter.askedAt) < selfWaitMs) continue;
+          if (!steps.has(to)) waits.set(from, steps.set(to, { lock: name, waiter, holder }));
+        }
       }
     }
   }
@@ -56,6 +60,10 @@ export function deadlocksIn(queues: readonly Queue[], now: number): DeadlockStep
   return found;
 }
 
-function partyOf({ process, lease }: Contender): string {
+function partyOf(one: Contender): string {
+  return one.owner === undefined ? processOf(one) : `owner ${one.owner}`;
+}
+
+function processOf({ process, lease }: Contender): string {
   return process === null ? lease : JSON.stringify(process);
 }

@@ -4,6 +4,7 @@ import type { Listing } from '../../core/listings/listing.ts';
 import type { NameFilter } from '../../core/listings/name-filter.ts';
 import { OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
+import { ownershipIn } from '../../waitlist/holder.ts';
 import { readerPart } from '../../waitlist/kind.ts';
 import {
   type Contender,
@@ -38,7 +39,7 @@ export interface LockInfo {
 export interface LockList extends Listing {
   readonly locks: readonly LockInfo[];
   /**
-   * Up to 100 circles of processes that wait for each other. They are only possible deadlocks, because two requests of a process
+   * Up to 100 circles of processes or owners that wait for each other. They are only possible deadlocks, because two requests of a process
    * may be independent. A process that waits for its own lock is listed after 10 s.
    */
   readonly deadlocks: readonly (readonly DeadlockStep[])[];
@@ -54,7 +55,11 @@ export const lockChanges: ChangeSource = {
     const name = queue.slice(0, queue.endsWith(`/${readerPart}`) ? -readerPart.length - 1 : -1);
     return { scope: 'locks', subject: name, name };
   },
-  summarize: ({ value }) => (value === null ? undefined : 'lost with it'),
+  summarize: ({ old, value }) => {
+    if (value !== null) return 'lost with it';
+    const owner = ownershipIn(old ?? '')?.owner;
+    return owner === undefined ? undefined : `taken from the owner ${owner}`;
+  },
 };
 
 const listTable = new OperationTable<NameFilter & QueueFilter & CallOptions>('locks.list', waitlistFilterRules);
@@ -91,21 +96,22 @@ export class LockOperations {
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
   async list(options: NameFilter & QueueFilter & CallOptions = {}): Promise<LockList> {
-    return await readQueues(this.#operator.client, listTable.check(options), (queues) =>
+    return await readQueues(this.#operator.client, { ...listTable.check(options), times: 'all' }, (queues) =>
       locksIn(queues, this.#operator.client.runtime.wall()),
     );
   }
 
   /** Emits the result of `list`, and again after each change. Without `name` or `prefix`, it receives every write of the store. */
   watch(options: NameFilter & QueueFilter = {}): Feed<LockList> {
-    return followQueues(this.#operator.client, watchTable.check(options), (queues) =>
+    return followQueues(this.#operator.client, { ...watchTable.check(options), times: 'all' }, (queues) =>
       locksIn(queues, this.#operator.client.runtime.wall()),
     );
   }
 
   /**
    * Takes a lock from its holder, so that the next waiter gets it. The signal of the holder aborts with `lock-lost`, but its work
-   * may go on: a holder in Go is not told at all. The holder of a lock on several names loses all of them.
+   * may go on: a holder in Go is not told at all. The holder of a lock on several names loses all of them. An owner is not told,
+   * and all names of its lock are freed in one transaction, which needs the permission for each.
    *
    * @throws ConclaveError `conflict` if the holder no longer has the token, `permission-denied`, …
    */
@@ -120,7 +126,9 @@ export function locksIn(all: readonly Queue[], now: number): Pick<LockList, 'loc
   const locks = queues.map((queue): LockInfo => {
     const { name, contenders, blockedBy } = queue;
     const holders = holdersIn(queue);
-    const kind = contenders.some(({ process, isReader }) => process !== null || isReader) ? 'lock' : 'unknown';
+    const kind = contenders.some(({ process, isReader, owner }) => process !== null || isReader || owner !== undefined)
+      ? 'lock'
+      : 'unknown';
     return {
       name,
       kind,
