@@ -125,7 +125,10 @@ export async function withHolder(error: ConclaveError, caller: Target | Waiter, 
     code,
     message: text,
     outcome,
-    details: { name, holder: { key, lease, token, value: by === undefined ? holder.value : '', ...asker, ...(owner && { owner }) } },
+    details: {
+      name,
+      holder: { key, lease, token, value: by === undefined ? holder.value : '', ...(owner === undefined ? asker : { owner }) },
+    },
   };
   return new ConclaveError(taken === undefined ? init : { ...init, cause: taken });
 }
