@@ -7,7 +7,7 @@ import { callTimeoutMs, OptionTable, requestOf, required, rule, shared } from '.
 import type { Acquired } from '../waitlist/acquisition.ts';
 import type { GivenTarget } from '../waitlist/contend.ts';
 import { type ContendOptions, type FixedTurnOptions, tryRules } from '../waitlist/contend-options.ts';
-import { OwnerClaim } from '../waitlist/owner-entry.ts';
+import { OwnerClaim, type OwnerEntry } from '../waitlist/owner-entry.ts';
 import { checkTarget, type Target } from '../waitlist/target.ts';
 import { guardOf } from '../waitlist/waiter.ts';
 
@@ -99,24 +99,37 @@ async function release(claim: OwnerClaim, options: UnlockOptions): Promise<boole
   const limit = requestOf(options, callTimeoutMs);
   const endsAt = client.runtime.monotonic() + (limit.deadlineMs as number);
   const rest = () => ({ signal: limit.signal, deadlineMs: Math.max(0, endsAt - client.runtime.monotonic()) });
-  // Read only once. A later read could find the owner's next lock.
-  const entry = claim.entryIn(await retry(client, limit, (request) => claim.readHeads(request)));
+  // Read the heads only once. A later read could find the owner's next lock.
+  let entry = claim.entryIn(await retry(client, limit, (request) => claim.readHeads(request)));
   if (entry?.isHeld !== true) return false;
+  for (;;) {
+    const { result, mayHaveRemoved } = await remove(claim, entry, rest());
+    // A lease without keys blocks nobody, so it may also be left to expire.
+    if (result === 'removed')
+      await within(
+        client.runtime,
+        revokeMsMax,
+        client.lease.revoke(entry.kvs[0].lease).catch(() => undefined),
+      );
+    if (typeof result === 'string') return entry.isWhole && (result === 'removed' || mayHaveRemoved);
+    entry = result;
+  }
+}
+
+/** Repeats the deletion of an entry until the store answers. */
+async function remove(
+  claim: OwnerClaim,
+  entry: OwnerEntry,
+  limit: RequestOptions,
+): Promise<{ readonly result: OwnerEntry | 'removed' | 'ended'; readonly mayHaveRemoved: boolean }> {
   let mayHaveRemoved = false;
-  const remove = (request: RequestOptions): Promise<boolean> =>
+  const send = (request: RequestOptions) =>
     claim.remove(entry, request).catch((error: unknown) => {
       mayHaveRemoved ||= isConclaveError(error) && error.outcome !== 'not-applied';
       throw error;
     });
-  const isRemoved = await retry(client, rest(), remove).catch((error: unknown) => {
+  const result = await retry(claim.client, limit, send).catch((error: unknown) => {
     throw mayHaveRemoved ? wrapWithOutcome(error, 'unknown') : error;
   });
-  // A lease without keys blocks nobody, so it may also be left to expire.
-  if (isRemoved)
-    await within(
-      client.runtime,
-      revokeMsMax,
-      client.lease.revoke(entry.kvs[0].lease).catch(() => undefined),
-    );
-  return entry.isWhole && (isRemoved || mayHaveRemoved);
+  return { result, mayHaveRemoved };
 }

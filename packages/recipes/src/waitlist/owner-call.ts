@@ -8,7 +8,7 @@ import { ttlSecondsDefault } from './contend-options.ts';
 import { enqueue } from './entry.ts';
 import { refuseStray } from './holder.ts';
 import { grant, releaseOwned } from './owned-lease.ts';
-import { type Heads, OwnerClaim, type OwnerEntry, stillThere } from './owner-entry.ts';
+import { type Heads, OwnerClaim, type OwnerEntry, stillThere, unchanged } from './owner-entry.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
 import { oldestFirst, type TurnRule, type Wake } from './turn.ts';
 import { waitForTurn } from './wait-for-turn.ts';
@@ -92,7 +92,7 @@ export class OwnerCall {
     if (!mustMove) scope.throwIfEnded();
     this.#mayHold = true;
     if (!(await client.lease.renewById(lease, this.#ttlSeconds))) return undefined;
-    // The write of an extension makes a delayed move of an earlier call fail.
+    // The write of an extension makes a delayed move or unlock of an earlier call fail.
     const { succeeded, revision } = await client
       .txn()
       .if(...stillThere(entry.kvs), key(first.key).lease.equals(lease))
@@ -117,7 +117,7 @@ export class OwnerCall {
     const value = JSON.stringify({ ...JSON.parse(first.value), ttlSeconds, isHeld: true });
     const result = await client
       .txn()
-      .if(...kvs.map((kv) => key(kv.key).modRevision.equals(kv.modRevision)))
+      .if(...unchanged(kvs))
       .then(...kvs.map((kv) => put(kv.key, value, { lease })))
       .else(get(first.key))
       .commit();

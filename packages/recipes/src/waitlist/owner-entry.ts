@@ -1,7 +1,18 @@
 /** Keys of a lock that belongs to an owner. See "Locks of an owner" in DESIGN.md. */
 
 import { createHash } from 'node:crypto';
-import { type Comparison, ConclaveError, del, type KeyValue, key, list, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import {
+  type Comparison,
+  ConclaveError,
+  del,
+  get,
+  type KeyValue,
+  key,
+  list,
+  type Namespace,
+  prefix,
+  type RequestOptions,
+} from '@conclave/sdk';
 import { askerFields, type Ownership, ownershipIn } from './holder.ts';
 import { fullName } from './nesting.ts';
 import type { Target } from './target.ts';
@@ -70,14 +81,20 @@ export class OwnerClaim {
     return isWhole || ownership.isHeld ? { ...ownership, kvs: [kv, ...rest], isWhole } : undefined;
   }
 
-  /** Deletes the keys of an entry. Returns false if it had ended before. */
-  async remove({ kvs }: OwnerEntry, options?: RequestOptions): Promise<boolean> {
-    const { succeeded } = await this.client
+  /** Deletes the keys of an entry, unless they were written since they were read. Then it returns the entry as it is now. */
+  async remove({ kvs, isWhole }: OwnerEntry, options?: RequestOptions): Promise<OwnerEntry | 'removed' | 'ended'> {
+    const result = await this.client
       .txn()
-      .if(...stillThere(kvs))
+      .if(...unchanged(kvs))
       .then(...kvs.map((kv) => del(kv.key)))
+      .else(...kvs.map((kv) => get(kv.key)))
       .commit(options);
-    return succeeded;
+    if (result.succeeded) return 'removed';
+    const left = result.responses.filter((kv): kv is KeyValue => kv?.createRevision === kvs[0].createRevision);
+    const [first, ...rest] = left;
+    const ownership = first && ownershipIn(first.value);
+    if (first === undefined || ownership === undefined) return 'ended';
+    return { ...ownership, kvs: [first, ...rest], isWhole: isWhole && left.length === kvs.length };
   }
 
   #overlapError(held: KeyValue): ConclaveError {
@@ -86,6 +103,10 @@ export class OwnerClaim {
     const message = `the owner ${owner} holds ${taken} as a lock whose names differ from ${name}, so nothing was changed: pass the names with which it was taken, or unlock those first`;
     return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { name, owner, key: held.key } });
   }
+}
+
+export function unchanged(kvs: readonly KeyValue[]): Comparison[] {
+  return kvs.map((kv) => key(kv.key).modRevision.equals(kv.modRevision));
 }
 
 export function stillThere(kvs: readonly KeyValue[]): Comparison[] {

@@ -1,4 +1,5 @@
 // Tests of requests that arrive after their caller has repeated them.
+import { lock, tryLock, unlock } from '@conclave/recipes';
 import { queue } from '@conclave/recipes/kit';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
@@ -93,4 +94,39 @@ test('a key that a session has released does not stay when its first request arr
   await held.release();
   await wire.deliver();
   await expect.poll(() => client.get('workers/7'), { timeout: 60_000 }).toBeUndefined();
+});
+
+test.each([120, 600])('a late request of unlock does not end a lock that was extended by %i s since', async (ttlSeconds) => {
+  await using server = await startServer();
+  await using direct = await connectOver(server.transport);
+  const { token } = await lock(direct, 'cart', { owner: 'ada', ttlSeconds: 120 });
+  const patience = new AbortController();
+  const wire = delaying(server.transport, `cart/${(await direct.lease.list())[0]?.toString(16)}`, () => patience.abort());
+  await using client = await connectOver(wire.transport);
+  await expect(unlock(client, 'cart', { owner: 'ada', signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
+  expect(await lock(direct, 'cart', { owner: 'ada', ttlSeconds })).toMatchObject({ token });
+  await wire.deliver();
+  expect(await tryLock(direct, 'cart', { owner: 'bob', ttlSeconds })).toBeUndefined();
+});
+
+test.each([120, 600])('an unlock ends a lock that is extended by %i s between its read and its deletion', async (ttlSeconds) => {
+  await using server = await startServer();
+  await using direct = await connectOver(server.transport);
+  await lock(direct, ['a', 'b'], { owner: 'ada', ttlSeconds: 120 });
+  const name = `b/${(await direct.lease.list())[0]?.toString(16)}`;
+  let extended: Promise<unknown> | undefined;
+  await using client = await connectOver((address) => {
+    const connection = server.transport(address);
+    const send = connection.unary.bind(connection);
+    connection.unary = (path, request, options, done) => {
+      const bytes = Buffer.from(request);
+      if (extended !== undefined || !bytes.includes(name)) return send(path, request, options, done);
+      extended = lock(direct, ['a', 'b'], { owner: 'ada', ttlSeconds }).then(() => send(path, bytes, options, done));
+      return { cancel: () => undefined };
+    };
+    return connection;
+  });
+  expect(await unlock(client, ['a', 'b'], { owner: 'ada' })).toBe(true);
+  expect(extended).toBeDefined();
+  expect(await tryLock(direct, ['a', 'b'])).toBeDefined();
 });
