@@ -169,3 +169,16 @@ test('needs no store with fixed', async () => {
   expect(await tryLock(undefined, 'a', { ...ada, fixed: 'taken' })).toBeUndefined();
   expect(await unlock(undefined, 'a', { owner: 'ada', fixed: true })).toBe(true);
 });
+
+test('a call goes on when its owner unlocks at any moment of it', async () => {
+  await using it = await fleet();
+  const { c, one, two, keys } = it;
+  for (let delayMs = 0; delayMs < 40; delayMs++) {
+    const call = lock(one, ['a', 'b'], ada);
+    await c.advance(delayMs);
+    const [wasHeld, held] = await c.run(Promise.all([unlock(two, ['a', 'b'], { owner: 'ada' }), call]));
+    if (!wasHeld) expect(await c.run(writes(two, held))).toBe(true);
+    await c.run(unlock(two, ['a', 'b'], { owner: 'ada' }));
+    expect((await keys()).filter(({ key }) => key !== 'data')).toEqual([]);
+  }
+});

@@ -101,17 +101,18 @@ async function release(claim: OwnerClaim, options: UnlockOptions): Promise<boole
   const rest = () => ({ signal: limit.signal, deadlineMs: Math.max(0, endsAt - client.runtime.monotonic()) });
   // Read the heads only once. A later read could find the owner's next lock.
   let entry = claim.entryIn(await retry(client, limit, (request) => claim.readHeads(request)));
-  if (entry?.isHeld !== true) return false;
+  if (entry === undefined) return false;
+  // Keys that only have their turn are deleted too, because a failed call may still have its move under way. A live call queues again.
   for (;;) {
     const { result, mayHaveRemoved } = await remove(claim, entry, rest());
     // A lease without keys blocks nobody, so it may also be left to expire.
-    if (result === 'removed')
+    if (result === 'removed' && entry.isHeld)
       await within(
         client.runtime,
         revokeMsMax,
         client.lease.revoke(entry.kvs[0].lease).catch(() => undefined),
       );
-    if (typeof result === 'string') return entry.isWhole && (result === 'removed' || mayHaveRemoved);
+    if (typeof result === 'string') return entry.isHeld && entry.isWhole && (result === 'removed' || mayHaveRemoved);
     entry = result;
   }
 }

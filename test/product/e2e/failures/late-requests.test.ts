@@ -130,3 +130,27 @@ test.each([120, 600])('an unlock ends a lock that is extended by %i s between it
   expect(extended).toBeDefined();
   expect(await tryLock(direct, ['a', 'b'])).toBeDefined();
 });
+
+test('a late request of lock does not take a lock that its owner has unlocked since', async () => {
+  await using server = await startServer();
+  await using direct = await connectOver(server.transport);
+  const patience = new AbortController();
+  const wire = delaying(server.transport, '"isHeld":true', () => patience.abort());
+  // The revocation of the lease on which the key waits does not arrive either.
+  const withoutRevoke: Transport = (address) => {
+    const connection = wire.transport(address);
+    const send = connection.unary.bind(connection);
+    connection.unary = (path, request, options, done) => {
+      if (!path.endsWith('LeaseRevoke')) return send(path, request, options, done);
+      setImmediate(() => done({ code: 7, message: 'the proxy refused', trailer: () => undefined, notProcessed: true }, undefined));
+      return { cancel: () => undefined };
+    };
+    return connection;
+  };
+  await using client = await connectOver(withoutRevoke);
+  const late = lock(client, 'cart', { owner: 'ada', ttlSeconds: 3_600, signal: patience.signal });
+  await expect(late).rejects.toMatchObject({ outcome: 'unknown' });
+  expect(await unlock(direct, 'cart', { owner: 'ada' })).toBe(false);
+  await wire.deliver();
+  expect(await tryLock(direct, 'cart', { owner: 'bob', ttlSeconds: 120 })).toBeDefined();
+});
