@@ -85,8 +85,13 @@ export class Leadership extends Held {
  * leadership.signal.addEventListener('abort', () => scheduler.stop());
  * ```
  */
-export function campaign(client: Namespace | undefined, name: string, options?: CampaignOptions): Promise<Leadership> {
-  return quietAtClose(elect(targetOf(client, name), options));
+export function campaign(client: Namespace | undefined, name: string, options?: CampaignOptions): Promise<Leadership>;
+export function campaign(
+  client: Namespace | undefined,
+  name: string,
+  ...given: readonly (CampaignOptions | undefined)[]
+): Promise<Leadership> {
+  return quietAtClose(elect(targetOf(client, name), ...given));
 }
 
 /**
@@ -101,8 +106,13 @@ export function campaign(client: Namespace | undefined, name: string, options?: 
  * await leadership?.resign();
  * ```
  */
-export function tryCampaign(client: Namespace | undefined, name: string, options?: TryCampaignOptions): Promise<Leadership | undefined> {
-  return quietAtClose(tryToElect(targetOf(client, name), options));
+export function tryCampaign(client: Namespace | undefined, name: string, options?: TryCampaignOptions): Promise<Leadership | undefined>;
+export function tryCampaign(
+  client: Namespace | undefined,
+  name: string,
+  ...given: readonly (TryCampaignOptions | undefined)[]
+): Promise<Leadership | undefined> {
+  return quietAtClose(tryToElect(targetOf(client, name), given));
 }
 
 function targetOf(client: Namespace | undefined, name: string): Omit<GivenTarget, 'kind'> {
@@ -110,15 +120,18 @@ function targetOf(client: Namespace | undefined, name: string): Omit<GivenTarget
   return { client, name, onEntered };
 }
 
-async function tryToElect(target: Omit<GivenTarget, 'kind'>, options: TryCampaignOptions | undefined): Promise<Leadership | undefined> {
-  const { options: given, body } = optionsAndBody(tryCampaignOptions, [options]);
+async function tryToElect(
+  target: Omit<GivenTarget, 'kind'>,
+  args: readonly (TryCampaignOptions | undefined)[],
+): Promise<Leadership | undefined> {
+  const { options: given, body } = optionsAndBody(tryCampaignOptions, args);
   if (body !== undefined) throw invalidArgument('tryCampaign returns the leadership and does not run a function: use lead for that');
   const acquired = await tryContend({ ...target, kind: electionKind }, given.value ?? '', given);
   return acquired && new Leadership(acquired.waiter, acquired.revision);
 }
 
-export async function elect(target: Omit<GivenTarget, 'kind'>, options: CampaignOptions | undefined): Promise<Leadership> {
-  const { options: given, body } = optionsAndBody(campaignOptions, [options]);
+export async function elect(target: Omit<GivenTarget, 'kind'>, ...args: readonly (CampaignOptions | undefined)[]): Promise<Leadership> {
+  const { options: given, body } = optionsAndBody(campaignOptions, args);
   if (body !== undefined) throw invalidArgument('campaign returns the leadership and does not run a function: use lead for that');
   const { waiter, revision } = await contend({ ...target, kind: electionKind }, given.value ?? '', given);
   return new Leadership(waiter, revision);

@@ -2,7 +2,7 @@ import type { BodyResult, Namespace, TypedBody } from '@conclave/sdk';
 import { type BodyArguments, optionsAndBody, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
-import { OptionTable } from '../core/options.ts';
+import { anything, OptionTable } from '../core/options.ts';
 import { contend, fixedWaiter, type GivenTarget, tryContend } from '../waitlist/contend.ts';
 import { type ContendOptions, contendRules, type FixedTurnOptions, tryRules } from '../waitlist/contend-options.ts';
 import { Held } from '../waitlist/held.ts';
@@ -19,8 +19,9 @@ export interface LockOptions extends ContendOptions {}
 
 export interface TryLockOptions extends Omit<LockOptions, 'timeoutMs'>, FixedTurnOptions {}
 
-const lockOptions = new OptionTable<LockOptions & FixedTurnOptions>('lock', contendRules);
-const tryLockOptions = new OptionTable<TryLockOptions>('tryLock', tryRules);
+// Options with an owner have their own tables. These name it only so that an error can suggest it.
+const lockOptions = new OptionTable<LockOptions & FixedTurnOptions & { owner?: never }>('lock', { ...contendRules, owner: anything });
+const tryLockOptions = new OptionTable<TryLockOptions & { owner?: never }>('tryLock', { ...tryRules, owner: anything });
 
 /** Work that runs while a lock is held. */
 export type LockBody<Result> = (held: Lock) => Promise<Result>;

@@ -207,3 +207,8 @@ onEveryTarget('timers in a namespace', (target) => {
     expect(kvs.filter(({ lease }) => lease === 0n).map(({ key }) => key)).toEqual([`${root}added`, `${root}tails/9`]);
   });
 });
+
+test('refuses null for at, which would run the timer now', async () => {
+  const timers = await queue<string>(undefined, 'timers', { fixed: true });
+  await expect(timers.add('a', { at: null as never })).rejects.toThrow('at must be a valid Date');
+});

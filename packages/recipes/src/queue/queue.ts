@@ -6,7 +6,18 @@ import { quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { offlineClient } from '../core/offline.ts';
-import { aBoolean, assertValue, type CallOptions, callRules, OptionTable, requestOf, rule, shared, wholeNumber } from '../core/options.ts';
+import {
+  aBoolean,
+  assertValue,
+  type CallOptions,
+  callRules,
+  notNull,
+  OptionTable,
+  requestOf,
+  rule,
+  shared,
+  wholeNumber,
+} from '../core/options.ts';
 import { retryRuleOf, retryRules } from '../core/retry-rule.ts';
 import { Consumer, type ConsumerSettings } from './consumer.ts';
 import { FixedStore } from './fixed-store.ts';
@@ -33,7 +44,7 @@ const queueOptions = new OptionTable<WorkQueueOptions>('queue', { maxItems: whol
 const addOptions = new OptionTable<QueueAddOptions>('add', {
   priority: wholeNumber(0, 9),
   delayMs: rule('a number of milliseconds from 0', (value) => typeof value === 'number' && value >= 0),
-  at: rule('a valid Date', (value) => types.isDate(value) && !Number.isNaN(value.getTime())),
+  at: notNull(rule('a valid Date', (value) => types.isDate(value) && !Number.isNaN(value.getTime()))),
   id: anId,
   replace: aBoolean,
   ...callRules,
