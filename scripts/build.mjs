@@ -19,7 +19,7 @@ if (status !== 0) process.exit(status ?? 1);
  * Libraries that a package gets as ES modules in its `dist/libraries`. As published, they `require` modules of Node, which fails in a
  * user's ES bundle. They remain dependencies, so that `npm audit` sees them.
  */
-const convertedLibraries = { recipes: ['@openfeature/flagd-core', 'dotenv', 'yaml'] };
+const convertedLibraries = { recipes: ['@openfeature/flagd-core', 'dotenv', 'semver', 'yaml'] };
 
 const read = (file) => JSON.parse(readFileSync(file, 'utf8'));
 /** Lists a folder without hidden files, such as Finder's `.DS_Store`. */

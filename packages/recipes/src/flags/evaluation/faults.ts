@@ -2,7 +2,7 @@ import { nearest } from '@conclave/sdk/internal';
 import { isObject } from '../../core/json-text.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { bucketsFault, hashingField, hashings } from '../definition/fractional.ts';
-import { operationsIn, variantsIn } from '../definition/rule.ts';
+import { isConstantList, type Operation, variantsIn } from '../definition/rule.ts';
 
 const fields: readonly string[] = ['state', 'variants', 'defaultVariant', 'targeting', 'metadata'] satisfies (keyof FlagDefinition)[];
 const comparisons: readonly unknown[] = ['=', '!=', '<', '<=', '>', '>=', '^', '~'];
@@ -38,29 +38,23 @@ export function effectFault(definition: FlagDefinition, rule: unknown): string |
       return `the hashing is selected by metadata.${hashingField}, with the value "cbor" or "text"`;
   }
   const unknown = variantsIn(rule).find((variant) => !Object.hasOwn(definition.variants, variant));
-  return unknown === undefined ? ruleFault(rule) : `targeting leads to ${JSON.stringify(unknown)}, which is not among the variants`;
+  return unknown === undefined ? undefined : `targeting leads to ${JSON.stringify(unknown)}, which is not among the variants`;
 }
 
-/** Returns a fault of flagd's own operators, for which its schema has no readable message. */
-export function ruleFault(rule: unknown): string | undefined {
-  for (const [operator, given] of operationsIn(rule)) {
-    if (operator === 'fractional') {
-      const fault = bucketsFault(Array.isArray(given[0]) ? given : given.slice(1), true);
-      if (fault !== undefined) return fault;
-    } else if (operator === 'sem_ver') {
-      const [one, comparison, other] = given;
-      if (given.length !== 3 || !comparisons.includes(comparison))
-        return `sem_ver needs a version, one of ${comparisons.join(' ')}, and another version`;
-      if ([one, other].some((part) => typeof part === 'number' && !Number.isInteger(part)))
-        return 'sem_ver needs its version in quotes: as a number, 1.10 is the version 1.1';
-      const wrong = [one, other].find((part) => !isObject(part) && !version.test(String(part)));
-      if (wrong !== undefined) return `sem_ver needs a version such as 2.1.0, not ${JSON.stringify(wrong)}`;
-    }
-  }
-  return undefined;
+/** Returns a fault of one of flagd's own operators, for which its schema has no readable message. */
+export function operationFault([operator, given]: Operation): string | undefined {
+  if (operator === 'fractional') return bucketsFault(Array.isArray(given[0]) ? given : given.slice(1), true);
+  if (operator !== 'sem_ver') return undefined;
+  const [one, comparison, other] = given;
+  if (given.length !== 3 || !comparisons.includes(comparison))
+    return `sem_ver needs a version, one of ${comparisons.join(' ')}, and another version`;
+  if ([one, other].some((part) => typeof part === 'number' && !Number.isInteger(part)))
+    return 'sem_ver needs its version in quotes: as a number, 1.10 is the version 1.1';
+  const wrong = [one, other].find((part) => !isObject(part) && !version.test(String(part)));
+  return wrong === undefined ? undefined : `sem_ver needs a version such as 2.1.0, not ${JSON.stringify(wrong)}`;
 }
 
-/** Returns a rule for flagd's schema, without the forms that evaluators accept and the schema does not. */
+/** Returns a rule for flagd's schema, without the forms that evaluators accept and the schema does not, and without long lists. */
 export function forSchema(rule: unknown): unknown {
   if (Array.isArray(rule)) return rule.map(forSchema);
   if (!isObject(rule)) return rule;
@@ -68,7 +62,13 @@ export function forSchema(rule: unknown): unknown {
   return Object.fromEntries(
     Object.entries(rule).map(([name, given]) => [
       name,
-      name === 'sem_ver' && Array.isArray(given) ? given.map(complete) : forSchema(given),
+      name === 'sem_ver' && Array.isArray(given) ? given.map(complete) : forSchema(name === 'in' ? withShortList(given) : given),
     ]),
   );
+}
+
+/** Keeps one value of each type in the list of `in`. */
+function withShortList(given: unknown): unknown {
+  if (!Array.isArray(given) || !Array.isArray(given[1]) || !isConstantList(given[1])) return given;
+  return given.with(1, [...new Map(given[1].map((value) => [typeof value, value])).values()]);
 }

@@ -1,27 +1,28 @@
 import type { Logger } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
-import type { FeatureFlag } from '@openfeature/flagd-core';
 import { depthMax, isTooDeep, parseJson, withDigits } from '../../core/json-text.ts';
 import type { StoredKey } from '../../core/key-store.ts';
 import { fromStored } from '../definition/description.ts';
-import { adaptVersions, compileAdapted } from '../definition/engine.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
-import { adaptFractional, hashingField } from '../definition/fractional.ts';
-import { isTimed, operationsIn, resolved } from '../definition/rule.ts';
+import { hashingField } from '../definition/fractional.ts';
+import { operationsIn } from '../definition/rule.ts';
 import type { FlagLayout } from '../layout.ts';
-import { effectFault, forSchema, ruleFault, structureFault } from './faults.ts';
+import { Evaluators, type Source } from './evaluators.ts';
+import { effectFault, forSchema, operationFault, structureFault } from './faults.ts';
 import { type CompiledFlag, type FlagIssue, FlagSet } from './flag-set.ts';
 import { typeCheckOf } from './type-check.ts';
 
 type Flagd = typeof import('@openfeature/flagd-core');
-type Cbor = typeof import('cborg');
+type Rules = typeof import('./compiled-rule.ts');
 
 /** Flag that can be evaluated, or the reason why it cannot. */
 type Compiled = (CompiledFlag & { readonly fault?: undefined }) | { readonly fault: string };
 
 interface Known {
-  /** Keys and revisions of the evaluators that the flag was compiled with; undefined if it uses none. */
-  readonly evaluators: string | undefined;
+  /** Evaluators that the flag refers to. */
+  readonly names: ReadonlySet<string>;
+  /** Their versions when it was compiled. */
+  readonly versions: string;
   readonly compiled: Compiled;
 }
 
@@ -32,26 +33,30 @@ const tooDeep = `the value has more than ${depthMax} levels`;
 
 const silent = { error() {}, warn() {}, info() {}, debug() {} };
 
-/** Compiles the content of the store to flags, with flagd's evaluator. */
+/** Compiles the content of the store to flags, and validates them with flagd's schema. */
 export class FlagCompiler {
   readonly #flagd: Flagd;
-  readonly #cbor: Cbor;
+  readonly #rules: Rules;
   readonly #layout: FlagLayout;
   readonly #log: Logger;
   /** Flags that are already compiled. */
   readonly #known = new WeakMap<StoredKey, Known>();
+  /** Evaluators that are already parsed, or their faults. */
+  readonly #sources = new WeakMap<StoredKey, Source | string>();
+  /** Evaluators of the changes that are being validated. */
+  readonly #planned = new WeakMap<ReadonlyMap<string, unknown>, Evaluators>();
   readonly #reported = new WeakMap<StoredKey, string>();
 
-  private constructor([flagd, cbor]: readonly [Flagd, Cbor], layout: FlagLayout, log: Logger) {
+  private constructor([flagd, rules]: readonly [Flagd, Rules], layout: FlagLayout, log: Logger) {
     this.#flagd = flagd;
-    this.#cbor = cbor;
+    this.#rules = rules;
     this.#layout = layout;
     this.#log = log;
   }
 
-  /** Loads flagd's evaluator on demand, because programs without flags do not need it. */
+  /** Loads the libraries on demand, because programs without flags do not need them. */
   static async load(layout: FlagLayout, log: Logger): Promise<FlagCompiler> {
-    return new FlagCompiler(await Promise.all([import('@openfeature/flagd-core'), import('cborg')]), layout, log);
+    return new FlagCompiler(await Promise.all([import('@openfeature/flagd-core'), import('./compiled-rule.ts')]), layout, log);
   }
 
   /** Compiles all flags. Like flagd, it leaves out only those that cannot be evaluated. Other faults are reported. */
@@ -66,30 +71,25 @@ export class FlagCompiler {
         addIssue(key, 'the key is unknown: keys of a project begin with flag/, evaluator/ or kill/');
       else found[kind].set(name, key);
     }
-    const evaluators = new Map<string, unknown>();
+    const sources = new Map<string, Source>();
     for (const [name, key] of found.evaluator) {
-      try {
-        if (isTooDeep(key.value)) addIssue(key, tooDeep);
-        else evaluators.set(name, parseJson(key.value));
-      } catch (error) {
-        addIssue(key, `the value is not JSON: ${(error as Error).message}`);
-      }
+      const source = this.#sources.get(key) ?? sourceOf(key);
+      this.#sources.set(key, source);
+      if (typeof source === 'string') addIssue(key, source);
+      else sources.set(name, source);
     }
-    const evaluatorsText = [...found.evaluator.values()].map(({ key, modRevision }) => `${key} ${modRevision}`).join('\n');
+    const evaluators = new Evaluators(sources);
     const versions = new Map<string, string>();
     const compiledFlags = new Map<string, CompiledFlag>();
     const faults = new Map<string, string>();
-    const timed = new Set<string>();
     for (const [name, key] of found.flag) {
       let known = this.#known.get(key);
-      if (known === undefined || (known.evaluators ?? evaluatorsText) !== evaluatorsText) {
-        known = {
-          evaluators: key.value.includes('$ref') ? evaluatorsText : undefined,
-          compiled: this.#compile(name, key.value, evaluators),
-        };
+      if (known === undefined || known.versions !== evaluators.versionsOf(known.names)) {
+        const names = new Set<string>();
+        known = { compiled: this.#compile(name, key.value, evaluators, names), names, versions: evaluators.versionsOf(names) };
         this.#known.set(key, known);
       }
-      versions.set(name, `${key.modRevision} ${found.kill.get(name)?.modRevision} ${known.evaluators}`);
+      versions.set(name, `${key.modRevision} ${found.kill.get(name)?.modRevision} ${known.versions}`);
       const { compiled } = known;
       if (compiled.fault !== undefined) {
         addIssue(key, compiled.fault);
@@ -98,7 +98,6 @@ export class FlagCompiler {
       }
       if (compiled.flaw !== undefined) addIssue(key, `${compiled.flaw}${compiled.isPortable ? '' : '; serveFlags leaves this flag out'}`);
       compiledFlags.set(name, compiled);
-      if (compiled.isTimed) timed.add(name);
     }
     for (const [name, key] of found.kill) {
       if (name === '') found.kill.delete(name);
@@ -108,20 +107,15 @@ export class FlagCompiler {
       const meant = found.flag.has(name) ? undefined : nearest(name, [...found.flag.keys()].filter(isAlike));
       if (meant !== undefined && !found.kill.has(meant)) addIssue(key, `there is no such flag to kill: did you mean "${meant}"?`);
     }
-    const flags = new Map([...compiledFlags].map(([name, { flag }]) => [name, flag]));
-    for (const name of found.kill.keys()) flags.set(name, this.#killed(name));
-    const core = new this.#flagd.FlagdCore(
-      { getFlag: (name) => flags.get(name), getFlags: () => flags, getFlagSetMetadata: () => ({}), setConfigurations: () => [] },
-      silent,
-    );
     const killed = new Set(found.kill.keys());
-    return new FlagSet({ core, keys, issues, compiled: compiledFlags, killed, faults, versions, timed });
+    return new FlagSet({ keys, issues, compiled: compiledFlags, killed, faults, versions });
   }
 
   /** Warns of each issue, once. */
   report({ keys, issues }: FlagSet): void {
+    const byKey = new Map(issues.length === 0 ? [] : keys.map((one) => [one.key, one]));
     for (const { key, revision, reason } of issues) {
-      const found = keys.find((one) => one.key === key);
+      const found = byKey.get(key);
       if (found === undefined || this.#reported.get(found) === reason) continue;
       this.#reported.set(found, reason);
       this.#log.warn(
@@ -135,24 +129,32 @@ export class FlagCompiler {
    * Returns the error of a flag before it is written, or undefined. Stricter than flagd, which also evaluates incomplete flags.
    */
   faultOf(name: string, definition: FlagDefinition, evaluators: ReadonlyMap<string, unknown>): string | undefined {
-    const compiled = this.#compile(name, JSON.stringify(definition), evaluators);
+    const compiled = this.#compile(name, JSON.stringify(definition), this.#evaluatorsOf(evaluators));
     return compiled.fault === undefined ? compiled.flaw : compiled.fault;
   }
 
   /** Returns the error of an evaluator before it is written, or undefined. */
   faultOfRule(name: string, evaluators: ReadonlyMap<string, unknown>): string | undefined {
     const rule = evaluators.get(name);
-    const fault = ruleFault(rule) ?? this.#schemaFault({ flags: {}, $evaluators: { [name]: forSchema(rule) } });
+    const fault =
+      operationsIn(rule).map(operationFault).find(Boolean) ?? this.#schemaFault({ flags: {}, $evaluators: { [name]: forSchema(rule) } });
     if (fault !== undefined) return fault;
     try {
-      resolved({ $ref: name }, evaluators);
+      this.#evaluatorsOf(evaluators).resolve({ $ref: name });
       return undefined;
     } catch (error) {
       return (error as Error).message;
     }
   }
 
-  #compile(name: string, text: string, evaluators: ReadonlyMap<string, unknown>): Compiled {
+  #evaluatorsOf(rules: ReadonlyMap<string, unknown>): Evaluators {
+    const evaluators = this.#planned.get(rules) ?? new Evaluators(new Map([...rules].map(([name, rule]) => [name, { rule }])));
+    this.#planned.set(rules, evaluators);
+    return evaluators;
+  }
+
+  /** @param names - gets the evaluators that the result depends on */
+  #compile(name: string, text: string, evaluators: Evaluators, names?: Set<string>): Compiled {
     if (isTooDeep(text)) return { fault: tooDeep };
     let definition: FlagDefinition;
     try {
@@ -161,33 +163,46 @@ export class FlagCompiler {
       return { fault: `the value is not JSON: ${(error as Error).message}` };
     }
     if (typeof definition !== 'object' || definition === null) return { fault: 'a flag must be an object with state and variants' };
-    const warnings: string[] = [];
     const explained = (message: string): Compiled => ({ fault: this.#flagSchemaFault(definition) ?? message });
     try {
-      const targeting = resolved(definition.targeting, evaluators);
-      const { defaultVariant } = definition;
-      if (typeof defaultVariant === 'string' && !Object.hasOwn(definition.variants, defaultVariant))
-        return { fault: `the default variant ${JSON.stringify(defaultVariant)} is not among the variants` };
-      // flagd returns the same objects to all callers. Frozen, they cannot be modified by one of them.
-      freeze([definition.variants, definition.metadata]);
-      const logger = { ...silent, warn: (message: unknown) => void warnings.push(String(message)) };
-      const isAdapted = operationsIn(targeting).some(([operator]) => operator === 'fractional' || operator === 'sem_ver');
-      const options = { disableDynamicCodeGeneration: isAdapted };
-      const flag = new this.#flagd.FeatureFlag(name, { ...definition, targeting } as never, logger, options);
-      if (warnings[0] !== undefined) return explained(warnings[0]);
-      const onFault = this.#faultReporterOf(name);
-      const encode = definition.metadata?.[hashingField] === 'cbor' ? this.#cbor.encode : undefined;
-      if (isAdapted)
-        compileAdapted(flag, (engine, rule) => {
-          adaptVersions(engine, onFault);
-          return adaptFractional(engine, rule, { encode, onFault });
-        });
+      const targeting = evaluators.resolve(definition.targeting, names).rule;
+      const { state } = definition;
+      const defaultVariant = definition.defaultVariant || undefined;
+      const variants = new Map(Object.entries(definition.variants));
+      if (typeof definition.defaultVariant === 'string' ? !variants.has(definition.defaultVariant) : defaultVariant !== undefined)
+        return { fault: `the default variant ${JSON.stringify(definition.defaultVariant)} is not among the variants` };
+      if (state !== 'ENABLED' && state !== 'DISABLED') return explained('state must be ENABLED or DISABLED');
+      // All callers get the same objects. Frozen, they cannot be modified by one of them.
+      const metadata = definition.metadata ?? {};
+      freeze([definition.variants, metadata]);
+      const rule = Object.keys(targeting ?? {}).length === 0 ? undefined : this.#ruleOf(targeting);
+      const subject = new this.#rules.Subject(name, metadata[hashingField] === 'cbor', this.#faultReporterOf(name));
       const structureProblem = structureFault(definition);
-      const flaw = structureProblem ?? effectFault(definition, targeting) ?? this.#flagSchemaFault(definition);
-      const checkTypes = typeCheckOf(targeting, (attribute, type) => this.#warnOfType(name, attribute, type));
-      return { flag, targeting, isTimed: isTimed(targeting), flaw, isPortable: structureProblem === undefined, onFault, checkTypes };
+      const flaw = structureProblem ?? effectFault(definition, targeting) ?? rule?.fault ?? this.#flagSchemaFault(definition);
+      const checkTypes = typeCheckOf(rule?.compared ?? [], (attribute, type) => this.#warnOfType(name, attribute, type));
+      return {
+        state,
+        variants,
+        defaultVariant,
+        metadata,
+        rule,
+        subject,
+        targeting,
+        flaw,
+        isPortable: structureProblem === undefined,
+        checkTypes,
+      };
     } catch (error) {
       return explained((error as Error).message);
+    }
+  }
+
+  #ruleOf(targeting: unknown): CompiledFlag['rule'] {
+    try {
+      return this.#rules.CompiledRule.of(targeting);
+    } catch (cause) {
+      // The engine also throws values that are no errors, such as NaN.
+      throw new TypeError(`the rule cannot be compiled${cause instanceof Error ? `: ${cause.message}` : ''}`, { cause });
     }
   }
 
@@ -220,14 +235,10 @@ export class FlagCompiler {
     return guessedFieldFault(definition) ?? this.#schemaFault({ flags: { flag } });
   }
 
-  #killed(name: string): FeatureFlag {
-    return new this.#flagd.FeatureFlag(name, { state: 'DISABLED', defaultVariant: '', variants: {} }, silent);
-  }
-
   /** Validates a configuration with flagd's schema. Returns the error, or undefined. */
   #schemaFault(configuration: object): string | undefined {
     try {
-      new this.#flagd.MemoryStorage(silent).setConfigurations(JSON.stringify(configuration), true);
+      new this.#flagd.MemoryStorage(silent, { disableDynamicCodeGeneration: true }).setConfigurations(JSON.stringify(configuration), true);
       return undefined;
     } catch (error) {
       return schemaSentence((error as Error).message);
@@ -272,6 +283,15 @@ function schemaSentence(message: string): string | undefined {
   if (params.pattern !== undefined) return `${path} has a form that flagd does not accept`;
   const detail = params.allowedValues?.join(', ') ?? params.additionalProperty;
   return `${path === '' ? '' : `${path} `}${error.message}${detail === undefined ? '' : `: ${detail}`}`;
+}
+
+/** Returns the reason if the value is no rule. */
+function sourceOf({ value }: StoredKey): Source | string {
+  try {
+    return isTooDeep(value) ? tooDeep : { rule: parseJson(value) };
+  } catch (error) {
+    return `the value is not JSON: ${(error as Error).message}`;
+  }
 }
 
 function digitsOf(name: string): string {

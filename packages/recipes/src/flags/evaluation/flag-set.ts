@@ -1,9 +1,8 @@
 import type { JsonValue } from '@conclave/sdk';
-import type { FeatureFlag, FlagdCore } from '@openfeature/flagd-core';
 import type { StoredKey } from '../../core/key-store.ts';
 import type { FlagType } from '../definition/declaration.ts';
 import type { FlagContext } from '../definition/flag-definition.ts';
-import { timeAttribute, withFlagdTime } from '../definition/rule.ts';
+import type { CompiledRule, Subject } from './compiled-rule.ts';
 
 /** Value of a flag with its origin, as in the OpenFeature specification. */
 export interface FlagDetails<T> {
@@ -32,23 +31,24 @@ export interface FlagIssue {
 
 /** Flag that can be evaluated. */
 export interface CompiledFlag {
-  readonly flag: FeatureFlag;
+  readonly state: 'ENABLED' | 'DISABLED';
+  readonly variants: ReadonlyMap<string, JsonValue>;
+  readonly defaultVariant: string | undefined;
+  readonly metadata: NonNullable<FlagDetails<unknown>['flagMetadata']>;
+  /** Undefined for a flag without a rule. */
+  readonly rule: CompiledRule | undefined;
+  readonly subject: Subject;
   /** Rule in which evaluators have replaced their references. */
   readonly targeting: unknown;
-  /** True if the rule reads the time. */
-  readonly isTimed: boolean;
   /** Fault that does not prevent the evaluation. */
   readonly flaw: string | undefined;
   /** False if evaluators in other languages may refuse a message that contains the flag. */
   readonly isPortable: boolean;
   /** Warns of an attribute that misses the rule only by its type. */
   readonly checkTypes: ((context: FlagContext) => void) | undefined;
-  /** Reports a failed evaluation. */
-  onFault(reason: string): void;
 }
 
 export interface FlagSetInit {
-  readonly core: FlagdCore;
   /** Content of the store that the set was compiled from. */
   readonly keys: readonly StoredKey[];
   readonly issues: readonly FlagIssue[];
@@ -59,8 +59,6 @@ export interface FlagSetInit {
   readonly faults: ReadonlyMap<string, string>;
   /** Version of each flag and each killed name. Differs after every change that can affect the value of the flag. */
   readonly versions: ReadonlyMap<string, string>;
-  /** Flags with rules that read the time. */
-  readonly timed: ReadonlySet<string>;
 }
 
 /** Variant of a killed boolean flag, whatever its definition has. */
@@ -95,9 +93,8 @@ export class FlagSet {
   definitions(flagSetId: string): ReadonlyMap<string, string> {
     const { compiled, killed } = this.#init;
     const definitions = new Map<string, string>();
-    for (const [name, { flag, targeting, isPortable }] of compiled) {
+    for (const [name, { defaultVariant, state, variants, metadata, targeting, isPortable }] of compiled) {
       if (!isPortable) continue;
-      const { defaultVariant, state, variants, metadata } = flag;
       const definition = {
         state: killed.has(name) ? 'DISABLED' : state,
         variants: Object.fromEntries(variants),
@@ -105,34 +102,45 @@ export class FlagSet {
         targeting: targeting ?? undefined,
         metadata: { ...metadata, flagSetId },
       };
-      definitions.set(name, withFlagdTime(JSON.stringify(definition)));
+      definitions.set(name, JSON.stringify(definition));
     }
     for (const name of killed) {
       if (this.#typeOf(name) !== 'boolean') continue;
-      const metadata = this.isPortable(name) ? compiled.get(name)?.flag.metadata : undefined;
+      const metadata = this.isPortable(name) ? compiled.get(name)?.metadata : undefined;
       definitions.set(name, JSON.stringify({ ...killedDefinition, metadata: { ...metadata, flagSetId } }));
     }
     return definitions;
   }
 
-  /** Evaluates a flag. Never throws. */
+  /** Evaluates a flag, with the reasons and messages of flagd-core. Never throws. */
   answer<T>(type: FlagType, name: string, defaultValue: T, context: FlagContext | undefined, wall: () => number): FlagDetails<T> {
-    const { compiled, core, faults, killed } = this.#init;
-    if (killed.size > 0 && type === 'boolean' && killed.has(name))
-      return { value: false as T, variant: killedVariant, reason: 'DISABLED', flagMetadata: {} };
-    try {
-      const given = this.#contextOf(name, context, wall);
-      const details = core.resolve(type, name, defaultValue as never, given) as FlagDetails<T>;
-      if (details.reason !== 'STATIC' && details.reason !== 'DISABLED') compiled.get(name)?.checkTypes?.(given);
-      if (details.errorCode === undefined) return details;
-      compiled.get(name)?.onFault(details.errorMessage ?? details.errorCode);
-      const fault = details.errorCode === 'FLAG_NOT_FOUND' ? faults.get(name) : undefined;
-      return fault === undefined ? details : { ...details, errorCode: 'PARSE_ERROR', errorMessage: fault };
-    } catch (error) {
-      // Attributes can run code of the caller, such as getters.
-      compiled.get(name)?.onFault(String(error));
-      return { value: defaultValue, reason: 'ERROR', errorCode: 'GENERAL', errorMessage: String(error), flagMetadata: {} };
+    const { compiled, killed } = this.#init;
+    if (killed.size > 0 && killed.has(name))
+      return type === 'boolean'
+        ? { value: false as T, variant: killedVariant, reason: 'DISABLED', flagMetadata: {} }
+        : { value: defaultValue, reason: 'DISABLED', flagMetadata: {} };
+    const flag = compiled.get(name);
+    if (flag === undefined) return this.#missing(name, defaultValue);
+    const { rule, metadata: flagMetadata } = flag;
+    if (flag.state === 'DISABLED') return { value: defaultValue, reason: 'DISABLED', flagMetadata };
+    const matched = rule && variantByRule(flag, rule, context, wall);
+    if (matched === null) return failed(flag, defaultValue, 'GENERAL', `Error evaluating targeting rule for flag '${name}'`);
+    const variant = matched ?? flag.defaultVariant;
+    if (variant === undefined) return { value: defaultValue, reason: 'DEFAULT', flagMetadata };
+    const value = flag.variants.get(variant);
+    if (value === undefined) return failed(flag, defaultValue, 'GENERAL', `Variant '${variant}' not found in flag with key '${name}'`);
+    if (typeof value !== type) {
+      const message = `Evaluated type of the flag ${name} does not match. Expected ${type}, got ${typeof value}`;
+      return failed(flag, defaultValue, 'TYPE_MISMATCH', message);
     }
+    const reason = rule === undefined ? 'STATIC' : matched === undefined ? 'DEFAULT' : 'TARGETING_MATCH';
+    return { value: value as T, reason, variant, flagMetadata };
+  }
+
+  #missing<T>(name: string, value: T): FlagDetails<T> {
+    const fault = this.#init.faults.get(name);
+    const errorCode = fault === undefined ? 'FLAG_NOT_FOUND' : 'PARSE_ERROR';
+    return { value, reason: 'ERROR', errorCode, errorMessage: fault ?? `flag '${String(name)}' not found`, flagMetadata: {} };
   }
 
   canEvaluate(name: string): boolean {
@@ -150,25 +158,44 @@ export class FlagSet {
 
   /** Returns the variant for a context, or undefined if callers get their default values. */
   variantOf(name: string, context: FlagContext, wall: () => number): string | undefined {
-    const flag = this.#init.core.getFlag(name);
-    return flag === undefined || flag.state === 'DISABLED'
-      ? undefined
-      : flag.evaluate(this.#contextOf(name, context, wall) as never).variant;
+    const flag = this.#init.compiled.get(name);
+    if (flag === undefined || flag.state === 'DISABLED' || this.#init.killed.has(name)) return undefined;
+    const matched = flag.rule && variantByRule(flag, flag.rule, context, wall);
+    const variant = matched === null ? undefined : (matched ?? flag.defaultVariant);
+    return variant !== undefined && flag.variants.has(variant) ? variant : undefined;
   }
 
   valueOfVariant(name: string, variant: string): JsonValue {
-    return (this.#init.core.getFlag(name)?.variants.get(variant) ?? null) as JsonValue;
+    return this.#init.compiled.get(name)?.variants.get(variant) ?? null;
   }
 
   /** A flag that is missing or invalid counts as a boolean, so that its kill gives false. */
   #typeOf(name: string): FlagType {
-    const [first = false] = this.#init.compiled.get(name)?.flag.variants.values() ?? [];
+    const [first = false] = this.#init.compiled.get(name)?.variants.values() ?? [];
     return typeof first as FlagType;
   }
+}
 
-  #contextOf(name: string, context: FlagContext | undefined, wall: () => number): never {
-    const { timed } = this.#init;
-    const given = timed.size > 0 && timed.has(name) ? { ...context, [timeAttribute]: Math.floor(wall() / 1_000) } : (context ?? {});
-    return given as never;
+/** Returns undefined if the rule chooses no variant, and null if it fails. */
+function variantByRule(
+  flag: CompiledFlag,
+  rule: CompiledRule,
+  given: FlagContext | undefined,
+  wall: () => number,
+): string | undefined | null {
+  try {
+    // Only own attributes count, so an instance of a class is copied.
+    const context = given !== undefined && given !== null && Object.getPrototypeOf(given) === Object.prototype ? given : { ...given };
+    flag.checkTypes?.(context);
+    const result = rule.evaluate(flag.subject, context, wall);
+    return typeof result === 'string' ? result : (result as object | undefined)?.toString();
+  } catch {
+    // The caller reports the failure. What the engine throws, such as NaN, would explain nothing.
+    return null;
   }
+}
+
+function failed<T>({ subject, metadata }: CompiledFlag, value: T, errorCode: string, errorMessage: string): FlagDetails<T> {
+  subject.onFault(errorMessage);
+  return { value, reason: 'ERROR', errorCode, errorMessage, flagMetadata: metadata };
 }

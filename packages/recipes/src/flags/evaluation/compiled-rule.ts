@@ -1,0 +1,183 @@
+/** Compiles JsonLogic to a function. See "Evaluation" in ../DESIGN.md. */
+
+import { defaultMethods, LogicEngine } from 'json-logic-engine';
+import { isObject } from '../../core/json-text.ts';
+import type { FlagContext } from '../definition/flag-definition.ts';
+import { isConstantList, type Operation } from '../definition/rule.ts';
+import { isShared } from './evaluators.ts';
+import { operationFault } from './faults.ts';
+import { affixTest, type Operator, type Subject, split, versionTest } from './operators.ts';
+import { type Compared, comparedIn } from './type-check.ts';
+
+export { Subject } from './operators.ts';
+
+/** `item` within an operator that gives its inner rule other data than the context, such as `some`. */
+type Scope = 'context' | 'item';
+
+/** Operators whose second argument has the scope `item`. */
+const iterators: ReadonlySet<string> = new Set(['all', 'every', 'filter', 'map', 'none', 'reduce', 'some']);
+/** Operators whose later arguments all have it. */
+const chains: ReadonlySet<string> = new Set(['pipe', 'try']);
+/** Length from which a list is kept out of the code, which would build it at each evaluation. */
+const longList = 8;
+
+const ofEvaluators = new WeakMap<object, CompiledRule>();
+const setsByList = new WeakMap<readonly unknown[], ReadonlySet<unknown>>();
+/** Flag of the innermost evaluation. A getter of a context can begin another. */
+let running: Subject | undefined;
+const subjectOf = (): Subject => running as Subject;
+
+/** Rule of a flag or an evaluator. */
+export class CompiledRule {
+  readonly #engine = new LogicEngine();
+  readonly #root: unknown;
+  readonly #run: (context: object) => unknown;
+  /** Operations outside of its evaluators. */
+  #operations: Operation[] = [];
+  readonly #evaluators = new Set<CompiledRule>();
+  #callCount = 0;
+  #isTimed = false;
+  /** Set if it may read `$flagd` by a name that is computed, or as part of the whole context. */
+  #needsCopy = false;
+  /** First fault in the arguments of an operator of flagd. */
+  readonly fault: string | undefined;
+  readonly compared: readonly Compared[];
+
+  /** @param rule - result of `Evaluators.resolve` @throws anything, for a rule that cannot be compiled */
+  constructor(rule: unknown) {
+    this.#root = rule;
+    this.#run = this.#engine.build(this.#prepared(rule, 'context')) as (context: object) => unknown;
+    const evaluators = [...this.#evaluators];
+    this.fault = [...this.#operations.map(operationFault), ...evaluators.map(({ fault }) => fault)].find(Boolean);
+    this.compared = [...new Set([...comparedIn(this.#operations), ...evaluators.flatMap(({ compared }) => compared)])];
+    this.#operations = [];
+  }
+
+  /** Compiles the rule of an evaluator only once. */
+  static of(rule: unknown): CompiledRule {
+    if (!isObject(rule) || !isShared(rule)) return new CompiledRule(rule);
+    const compiled = ofEvaluators.get(rule) ?? new CompiledRule(rule);
+    ofEvaluators.set(rule, compiled);
+    return compiled;
+  }
+
+  /** @throws anything that the rule or a getter of the context throws */
+  evaluate(subject: Subject, context: FlagContext, wall: () => number): unknown {
+    if (this.#isTimed) subject.seconds = Math.floor(wall() / 1_000);
+    const outer = running;
+    running = subject;
+    try {
+      return this.#run(this.#needsCopy ? { ...context, $flagd: { flagKey: subject.name, timestamp: subject.seconds } } : context);
+    } finally {
+      running = outer;
+    }
+  }
+
+  /** Returns a part of the rule for the engine, with calls of prepared functions in place of the operations that have one. */
+  #prepared(part: unknown, scope: Scope): unknown {
+    if (Array.isArray(part)) {
+      if (!isConstantList(part)) return part.map((inner) => this.#prepared(inner, scope));
+      return part.length < longList ? part : this.#call(() => part);
+    }
+    // `{}` is data, and the engine refuses an object with several operators.
+    const [entry, ...more] = isObject(part) ? Object.entries(part) : [];
+    if (entry === undefined || more.length > 0) return part;
+    if (part !== this.#root && scope === 'context' && isShared(part as object)) return this.#callEvaluator(CompiledRule.of(part));
+    const [operator, given] = entry;
+    const args: readonly unknown[] = Array.isArray(given) ? given : [given];
+    this.#operations.push([operator, args]);
+    return this.#preparedOperation(operator, given, scope) ?? { [operator]: this.#preparedArguments(operator, given, scope) };
+  }
+
+  /** Returns undefined for an operation that is left to the engine. */
+  #preparedOperation(operator: string, given: unknown, scope: Scope): object | undefined {
+    const args: readonly unknown[] = Array.isArray(given) ? given : [given];
+    const [first, second] = args;
+    const calling = (call: Operator, inner = given): object => this.#call(call, this.#preparedArguments(operator, inner, scope));
+    const ofFlagd = (call: Operator): object => calling(scope === 'context' ? call : refuseInItem);
+    switch (operator) {
+      case 'starts_with':
+        return ofFlagd(affixTest('startsWith'));
+      case 'ends_with':
+        return ofFlagd(affixTest('endsWith'));
+      case 'sem_ver':
+        return ofFlagd(versionTest(args, subjectOf));
+      case 'fractional': {
+        if (scope === 'item') return calling(refuseSplitInItem);
+        const id = Array.isArray(first) ? [] : [first];
+        const buckets = args.slice(id.length);
+        const isConstant = Array.isArray(given) && args.length > 0 && buckets.every((one) => Array.isArray(one) && isConstantList(one));
+        return calling(
+          split(Array.isArray(given) ? id[0] : undefined, isConstant ? buckets : undefined, subjectOf),
+          isConstant ? id : given,
+        );
+      }
+      case 'in': {
+        if (!Array.isArray(given) || !Array.isArray(second) || !isConstantList(second)) return undefined;
+        const values = setsByList.get(second) ?? new Set(second);
+        setsByList.set(second, values);
+        return calling((item) => values.has(item[0]), [first]);
+      }
+      case 'var':
+        if (scope === 'context' && first === '$flagd.flagKey') return this.#call(() => subjectOf().name);
+        if (scope === 'context' && first === '$flagd.timestamp') {
+          this.#isTimed = true;
+          return this.#call(() => subjectOf().seconds);
+        }
+        return this.#noteReads([first], scope);
+      case 'missing':
+        return this.#noteReads(args, scope);
+      case 'missing_some':
+        return this.#noteReads(Array.isArray(second) ? second : [undefined], scope);
+      case 'val':
+      case 'exists':
+        return this.#noteReads([undefined], scope);
+      default:
+        // A rule must not name one of the prepared functions.
+        if (!Object.hasOwn(defaultMethods, operator)) throw new TypeError(`there is no operator ${operator}`);
+        return undefined;
+    }
+  }
+
+  #preparedArguments(operator: string, given: unknown, scope: Scope): unknown {
+    if (operator === 'preserve') return given;
+    if (operator === 'eachKey' && isObject(given))
+      return Object.fromEntries(Object.entries(given).map(([name, part]) => [name, this.#prepared(part, scope)]));
+    if (!Array.isArray(given)) return this.#prepared(given, scope);
+    const isInner = (at: number): boolean => (at === 1 && iterators.has(operator)) || (at > 0 && chains.has(operator));
+    return given.map((part, at) => this.#prepared(part, isInner(at) ? 'item' : scope));
+  }
+
+  /** Notes whether one of the names may reach `$flagd`. */
+  #noteReads(names: readonly unknown[], scope: Scope): undefined {
+    const isPlain = (name: unknown): boolean =>
+      typeof name === 'number' ||
+      (typeof name === 'string' && !name.includes('../') && (scope === 'item' || (name !== '' && !name.startsWith('$flagd'))));
+    if (names.every(isPlain)) return;
+    this.#needsCopy = true;
+    this.#isTimed = true;
+  }
+
+  #callEvaluator(evaluator: CompiledRule): object {
+    this.#evaluators.add(evaluator);
+    this.#isTimed ||= evaluator.#isTimed;
+    this.#needsCopy ||= evaluator.#needsCopy;
+    const run = evaluator.#run;
+    return this.#call((_, context) => run(context));
+  }
+
+  /** Returns an operation that calls a function with the values of `args`. The code gets only a name that is made here. */
+  #call(operator: Operator, args: unknown = []): object {
+    const name = `call${this.#callCount++}`;
+    this.#engine.addMethod(name, operator);
+    return { [name]: args };
+  }
+}
+
+/** flagd-core fails here, and callers get their defaults. A result would move users. */
+function refuseInItem(): never {
+  throw new TypeError('the operators of flagd cannot be applied to the items of a list');
+}
+
+const refuseSplitInItem: Operator = ([first = null], item) =>
+  first === null || (Array.isArray(first) && !item.targetingKey) ? null : refuseInItem();
