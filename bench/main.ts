@@ -15,6 +15,7 @@
 //   npm run bench -- locks --before COMMIT                             lock() beside that of an earlier commit
 //   npm run bench -- queue [--rounds 5] [--keys 10000,100000]          the queue beside etcd and BullMQ; checks the floor. Then long queues
 //   npm run bench -- timers                                            remove and replace in a queue of 10,000 timers, also on etcd
+//   npm run bench -- requests [--rows flags] [--rounds 7] [--ms 50]    flags beside three peers, and other costs of a request; checks the floor
 //   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store; checks the floors
 //
 // Further options: [--heartbeat 100] [--election 1000] for `failover`, [--out bench/results/<benchmark>.json].
@@ -35,6 +36,7 @@ import { benchLocks, benchLocksBeside } from './locks.ts';
 import { benchOverload } from './overload.ts';
 import { benchProduction } from './production.ts';
 import { benchQueue, benchQueuePeers, benchTimers } from './queue.ts';
+import { benchRequests } from './requests/main.ts';
 import { benchServe } from './serve.ts';
 import { benchSingle } from './single.ts';
 import { benchSizing, sizingOptions } from './sizing.ts';
@@ -94,6 +96,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
     const own = { ...compared, etcd: newestEtcd, rounds: Number(options.rounds ?? 9) } as const;
     return options.before === undefined ? benchLocks(own) : benchLocksBeside(options.before, own);
   },
+  requests: () => benchRequests({ rounds: Number(options.rounds ?? 7), ms: Number(options.ms ?? 50) }, options.rows),
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
 };
 const bench = benches[what];
@@ -102,7 +105,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['keys', 'fleet', 'connections', 'serve', 'sizing', 'dashboard'].includes(what)) {
+if (!hasEtcd && !['keys', 'fleet', 'connections', 'serve', 'sizing', 'requests', 'dashboard'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );
@@ -114,6 +117,6 @@ const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
 writeFileSync(
   out,
-  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'timers', 'failover', 'production', 'crossings', 'overload'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
+  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections', 'requests'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'timers', 'failover', 'production', 'crossings', 'overload'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
 );
 console.log(`\nwritten to ${out}`);
