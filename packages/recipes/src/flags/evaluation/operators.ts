@@ -1,10 +1,9 @@
 /** The operators that flagd adds to JsonLogic. Each prepares the constant parts of its rule once. */
 
-import { isDate } from 'node:util/types';
-import { encode } from 'cborg';
 import { coerce, parse, type SemVer } from 'semver';
 import { bucketsFault } from '../definition/fractional.ts';
 import { operationsIn } from '../definition/rule.ts';
+import { BucketHash } from './bucket-hash.ts';
 
 /** Gets the values of its arguments. */
 export type Operator = (given: readonly unknown[], context: { readonly targetingKey?: unknown }) => unknown;
@@ -13,8 +12,8 @@ export type Operator = (given: readonly unknown[], context: { readonly targeting
 export class Subject {
   readonly name: string;
   readonly isCbor: boolean;
-  /** Beginning of the text that is hashed for a `targetingKey`. */
-  readonly prefix: string;
+  /** Hash of what comes before a `targetingKey`. */
+  readonly start: BucketHash;
   readonly onFault: (reason: string) => void;
   /** Time of the evaluation, in seconds since 1970. Set only if the rule reads it. */
   seconds = 0;
@@ -26,7 +25,7 @@ export class Subject {
     this.name = name;
     this.isCbor = isCbor;
     // 0x82 begins a list of two.
-    this.prefix = isCbor ? `\x82${cborOf(name)}` : name;
+    this.start = isCbor ? new BucketHash().add('\x82').addCbor(name) : new BucketHash().add(name);
     this.onFault = onFault;
   }
 }
@@ -42,13 +41,21 @@ export function affixTest(method: 'startsWith' | 'endsWith'): Operator {
   };
 }
 
-const comparisons = new Map<unknown, (one: SemVer, other: SemVer) => boolean>([
-  ['=', (one, other) => one.compare(other) === 0],
-  ['!=', (one, other) => one.compare(other) !== 0],
-  ['<', (one, other) => one.compare(other) < 0],
-  ['<=', (one, other) => one.compare(other) <= 0],
-  ['>', (one, other) => one.compare(other) > 0],
-  ['>=', (one, other) => one.compare(other) >= 0],
+interface Version extends Pick<SemVer, 'major' | 'minor' | 'patch'> {
+  /** Set for a version such as 2.1.0-beta.1. */
+  readonly prerelease: SemVer | undefined;
+}
+
+/** Matches the usual versions, for which the library takes several times as long. */
+const plainVersion = /^v?(0|[1-9]\d{0,14})(?:\.(0|[1-9]\d{0,14})(?:\.(0|[1-9]\d{0,14}))?)?$/i;
+
+const comparisons = new Map<unknown, (one: Version, other: Version) => boolean>([
+  ['=', (one, other) => order(one, other) === 0],
+  ['!=', (one, other) => order(one, other) !== 0],
+  ['<', (one, other) => order(one, other) < 0],
+  ['<=', (one, other) => order(one, other) <= 0],
+  ['>', (one, other) => order(one, other) > 0],
+  ['>=', (one, other) => order(one, other) >= 0],
   ['^', (one, other) => one.major === other.major],
   ['~', (one, other) => one.major === other.major && one.minor === other.minor],
 ]);
@@ -72,11 +79,28 @@ export function versionTest(args: readonly unknown[], subjectOf: () => Subject):
   };
 }
 
-function versionOf(given: unknown): SemVer | null {
+function versionOf(given: unknown): Version | null {
+  const plain = plainVersion.exec(String(given));
+  if (plain !== null) return { major: Number(plain[1]), minor: Number(plain[2] ?? 0), patch: Number(plain[3] ?? 0), prerelease: undefined };
   const text = String(given).replace(/^v/i, '');
-  if (/^\d+(?:\.\d+)?$/.test(text)) return coerce(text);
-  // The library takes microseconds to refuse a text.
-  return text.includes('.') ? parse(text) : null;
+  // The library takes microseconds to refuse a text, such as that of a missing attribute.
+  const parsed = /^\d+(?:\.\d+)?$/.test(text) ? coerce(text) : text.includes('.') ? parse(text) : null;
+  return (
+    parsed && {
+      major: parsed.major,
+      minor: parsed.minor,
+      patch: parsed.patch,
+      prerelease: parsed.prerelease.length > 0 ? parsed : undefined,
+    }
+  );
+}
+
+/** Returns a negative number if `one` is the earlier version. */
+function order(one: Version, other: Version): number {
+  const byNumbers = one.major - other.major || one.minor - other.minor || one.patch - other.patch;
+  if (byNumbers !== 0) return byNumbers;
+  if (one.prerelease !== undefined && other.prerelease !== undefined) return one.prerelease.comparePre(other.prerelease);
+  return Number(other.prerelease !== undefined) - Number(one.prerelease !== undefined);
 }
 
 /** Shares of a `fractional` rule. */
@@ -97,9 +121,8 @@ class Buckets {
     this.#ends = sum === 0n ? [] : sums.map((upTo) => Number(((upTo << 32n) + sum - 1n) / sum));
   }
 
-  variantOf(text: string, { onFault }: Subject): unknown {
+  variantOf(hash: number, { onFault }: Subject): unknown {
     if (this.#fault !== undefined) onFault(this.#fault);
-    const hash = hashOf(text);
     const ends = this.#ends;
     for (let at = 0; at < ends.length; at++) if (hash < (ends[at] as number)) return this.#variants[at];
     return null;
@@ -121,26 +144,32 @@ export function split(id: unknown, constant: readonly unknown[] | undefined, sub
     const [first] = given;
     const isFirstBucket = Array.isArray(first);
     const isImplicit = isFirstBucket || given.length === 0;
-    const text = isImplicit ? implicitText(context.targetingKey || undefined, subject) : explicitText(first, subject);
+    const hash = isImplicit ? implicitHash(context.targetingKey || undefined, subject) : explicitHash(first, subject);
     if (!isImplicit && first !== null) for (const part of parts) if (part.misses >= 0) checkPart(part, context, subject);
-    if (text === undefined) return null;
-    if (prepared !== undefined && !isFirstBucket) return prepared.variantOf(text, subject);
-    return new Buckets([...given.slice(isImplicit ? 0 : 1), ...(constant ?? [])]).variantOf(text, subject);
+    if (hash === undefined) return null;
+    if (prepared !== undefined && !isFirstBucket) return prepared.variantOf(hash, subject);
+    return new Buckets([...given.slice(isImplicit ? 0 : 1), ...(constant ?? [])]).variantOf(hash, subject);
   };
 }
 
-function implicitText(id: unknown, subject: Subject): string | undefined {
+function implicitHash(id: unknown, subject: Subject): number | undefined {
   if (isMissing(id, subject, 'a targetingKey')) return undefined;
-  if (!subject.isCbor) return `${subject.prefix}${id as string}`;
-  return typeof id === 'string'
-    ? subject.prefix + cborOf(id)
-    : void subject.onFault('its rule fractional needs a targetingKey that is text');
+  if (!subject.isCbor)
+    return subject.start
+      .copy()
+      .add(`${id as string}`)
+      .result();
+  if (typeof id === 'string') return subject.start.copy().addCbor(id).result();
+  subject.onFault('its rule fractional needs a targetingKey that is text');
+  return undefined;
 }
 
-function explicitText(id: unknown, subject: Subject): string | undefined {
+function explicitHash(id: unknown, subject: Subject): number | undefined {
   if (isMissing(id, subject, 'the attribute that it splits by')) return undefined;
-  if (subject.isCbor) return cborOf(id);
-  return typeof id === 'object' ? void subject.onFault('its rule fractional needs text or a number to split by') : `${id as string}`;
+  if (subject.isCbor) return new BucketHash().addCbor(id).result();
+  if (typeof id !== 'object') return new BucketHash().add(`${id as string}`).result();
+  subject.onFault('its rule fractional needs text or a number to split by');
+  return undefined;
 }
 
 function isMissing(id: unknown, subject: Subject, needed: string): boolean {
@@ -165,49 +194,4 @@ function attributesIn(id: unknown): readonly (readonly string[])[] {
   if (!read.every((name): name is string => typeof name === 'string' && name !== '')) return [];
   const names = read.filter((name) => !name.startsWith('$flagd.'));
   return names.length === 0 ? [] : [names];
-}
-
-/** Returns the CBOR of a value, with a character for each byte. Writes short texts itself, because the library takes a microsecond. */
-function cborOf(value: unknown): string {
-  if (typeof value !== 'string' || value.length > 255) return Buffer.from(encode(withIntegers(value))).toString('latin1');
-  const bytes = /^[\0-\x7f]*$/.test(value) ? value : Buffer.from(value).toString('latin1');
-  const { length } = bytes;
-  if (length < 24) return String.fromCharCode(0x60 + length) + bytes;
-  return (length < 256 ? String.fromCharCode(0x78, length) : String.fromCharCode(0x79, length >> 8, length & 0xff)) + bytes;
-}
-
-/** Prepares a value for CBOR. Other languages encode each whole number that fits in 64 bits as an integer. */
-function withIntegers(value: unknown): unknown {
-  if (typeof value === 'number') return Number.isInteger(value) && value >= -(2 ** 63) && value < 2 ** 64 ? BigInt(value) : value;
-  if (typeof value !== 'object' || value === null) return value;
-  if (Array.isArray(value)) return value.map(withIntegers);
-  if (isDate(value)) return value.toJSON();
-  return new Map(Object.entries(value).flatMap(([name, part]) => (part === undefined ? [] : [[name, withIntegers(part)]])));
-}
-
-/**
- * Returns the 32-bit MurmurHash3 of a text whose characters are bytes. Wider characters spill into their neighbours as in flagd-core, whose
- * buckets users must keep.
- */
-function hashOf(text: string): number {
-  const { length } = text;
-  let hash = 0;
-  let at = 0;
-  for (; at + 4 <= length; at += 4) {
-    const last = text.charCodeAt(at + 3);
-    hash ^= scrambled(text.charCodeAt(at) ^ (text.charCodeAt(at + 1) << 8) ^ (text.charCodeAt(at + 2) << 16) ^ (last << 24) ^ (last >> 8));
-    hash = (Math.imul((hash << 13) | (hash >>> 19), 5) + 0xe6546b64) | 0;
-  }
-  let rest = 0;
-  for (let shift = 0; at < length; at++, shift += 8) rest ^= text.charCodeAt(at) << shift;
-  if (rest > 0) hash ^= scrambled(rest);
-  hash ^= length;
-  hash = Math.imul(hash ^ (hash >>> 16), 0x85ebca6b);
-  hash = Math.imul(hash ^ (hash >>> 13), 0xc2b2ae35);
-  return (hash ^ (hash >>> 16)) >>> 0;
-}
-
-function scrambled(block: number): number {
-  const product = Math.imul(block, 0xcc9e2d51);
-  return Math.imul((product << 15) | (product >>> 17), 0x1b873593);
 }
