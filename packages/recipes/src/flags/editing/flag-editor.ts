@@ -2,7 +2,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { ConclaveError, isConclaveError, type JsonValue, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
-import { invalidArgument, unknownNameError } from '../../core/errors.ts';
+import { invalidArgument, unknownNameError, wrapWithOutcome } from '../../core/errors.ts';
 import { valueChange } from '../../core/journal/edit-summary.ts';
 import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } from '../../core/journal/history.ts';
 import { type Authorship, authorshipRules, journalRoot } from '../../core/journal/journal.ts';
@@ -133,6 +133,8 @@ const definitionTable = new OptionTable<FlagDefinition>('a flag', {
 });
 /** Number of faults that the message of an error names. */
 const faultsMax = 10;
+/** Size of a request that a store accepts by default. */
+const usualBytesMax = 1.5 * 1_024 * 1_024;
 
 /** Returns the keys of flags that people change: those of one project, or of all. */
 export function flagSource(layout?: FlagLayout): ChangeSource {
@@ -213,7 +215,7 @@ export class FlagEditor {
     if (options.preview !== true)
       return { revision: `${await this.#change({ action: 'set', only: ['flag', name], plan }, options)}`, audience };
     const now = await store.read([prefix(layout.home)], options);
-    this.assertValid(now, plan(now));
+    await this.#assertWritable(now, plan(now), options);
     return { revision: '0', audience };
   }
 
@@ -285,7 +287,7 @@ export class FlagEditor {
     };
     if (options.preview === true) {
       const { now, writes, replacing, result } = compare(await store.read([prefix(layout.home)], options));
-      this.assertValid(now, writes);
+      await this.#assertWritable(now, writes, options);
       const manual = await this.#manualChanges(now, replacing, options).catch((error: unknown) => {
         if (!isConclaveError(error, 'permission-denied')) throw error;
         return result.differences.every(({ action }) => action === 'add') ? [] : null;
@@ -383,6 +385,12 @@ export class FlagEditor {
     });
   }
 
+  /** @throws ConclaveError `request-too-large`, `invalid-value` */
+  async #assertWritable(now: Snapshot, writes: Writes, options: RequestOptions): Promise<void> {
+    await assertFits(this.#init, writes, options);
+    this.assertValid(now, writes);
+  }
+
   /** Writes a change, unless it is invalid or `ifRevision` forbids it. */
   #change(change: PlannedChange, options: Options): Promise<bigint> {
     const since = options.ifRevision === undefined ? undefined : toRevision(options.ifRevision, 'ifRevision', 0n);
@@ -394,7 +402,7 @@ export class FlagEditor {
         throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
       }
       const writes = await change.plan(now);
-      if (change.isSwitch !== true) this.assertValid(now, writes);
+      if (change.isSwitch !== true) await this.#assertWritable(now, writes, options);
       return writes;
     };
     return writeChange(this.#init, { ...change, plan }, options);
@@ -530,6 +538,32 @@ export class FlagEditor {
       const wasKilled = difference.kind === 'flag' && now.keys.has(layout.keyOf('kill', difference.name));
       return withAudiences(difference, wasKilled, wasKilled || killed.has(difference.name));
     });
+  }
+}
+
+/**
+ * Checks the size of a change before it is compiled, which takes seconds for megabytes. Only the store knows its limit. So it gets an
+ * unusually large change in advance, under a condition that never holds.
+ *
+ * @throws ConclaveError `request-too-large`
+ */
+export async function assertFits(
+  { layout, store }: Pick<FlagStore, 'layout' | 'store'>,
+  writes: Writes,
+  { deadlineMs, signal }: RequestOptions,
+): Promise<void> {
+  const request = new Map(writes);
+  for (const [key, text] of writes) {
+    const [kind, name = ''] = layout.parse(key) ?? [];
+    // The record of changes has each value once more.
+    if (kind === 'flag' || kind === 'evaluator') request.set(layout.changesKeyOf(kind, name), JSON.stringify(tryParse(text)));
+  }
+  if ([...request.values()].reduce((sum, text = '') => sum + Buffer.byteLength(text), 0) <= usualBytesMax) return;
+  try {
+    await store.write(request, { targets: [prefix(layout.home)], since: -1n, existing: [] }, { deadlineMs, signal });
+  } catch (error) {
+    // A preview needs neither the permission nor the space to write.
+    if (!isConclaveError(error, 'permission-denied') && !isConclaveError(error, 'no-space')) throw wrapWithOutcome(error, 'not-applied');
   }
 }
 

@@ -21,6 +21,7 @@ import { holdingTime } from '../../core/time.ts';
 import type { PlainFlag } from '../../flags/definition/declaration.ts';
 import type { FlagContext, FlagDefinition } from '../../flags/definition/flag-definition.ts';
 import {
+  assertFits,
   contentOf,
   editRules,
   type FlagEditOptions,
@@ -43,7 +44,7 @@ import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts
 import { type CheckedFlagImport, checkRules, type FlagFileOptions, ImportCheck } from './import-check.ts';
 import { prepareRollout, type RolloutPlan } from './rollout-plan.ts';
 import { RolloutRunner, type RolloutState } from './rollout-runner.ts';
-import { type IntendedFlagChange, type TurnedOn, turnedOn } from './turned-on.ts';
+import { type IntendedFlagChange, type TurnedOn, turnedOn, writesOf } from './turned-on.ts';
 
 /** Selects flags. `name` and `prefix` concern the names of flags and evaluators. */
 export interface FlagFilter extends NameFilter {
@@ -181,6 +182,7 @@ export class FlagOperations {
     const checked = readTable.check(options);
     const { client } = this.#operator;
     const layout = new FlagLayout(project);
+    await assertFits({ layout, store: etcdStore(client) }, writesOf(layout, change), checked);
     const compiler = await compilerOf(client, layout);
     const build = (kvs: readonly KeyValue[]) => ({ found: turnedOn({ project, layout, compiler, kvs }, change) });
     return (await readListing(client, { subject: 'the flags', prefixes: [layout.home, layout.reports], build }, checked)).found;

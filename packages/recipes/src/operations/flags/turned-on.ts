@@ -66,7 +66,7 @@ export function turnedOn({ project, layout, compiler, kvs }: Project, change: In
   });
 }
 
-function writesOf(layout: FlagLayout, { flags = [], revive, undo = [] }: IntendedFlagChange): Writes {
+export function writesOf(layout: FlagLayout, { flags = [], revive, undo = [] }: IntendedFlagChange): Writes {
   const writes = new Map<string, string | undefined>();
   for (const { name, value } of flags) writes.set(layout.keyOf('flag', name), value === null ? undefined : JSON.stringify(value));
   for (const { key, old, hidden } of undo) if (hidden === null && key.startsWith(layout.home)) writes.set(key, old ?? undefined);
