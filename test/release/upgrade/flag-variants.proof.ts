@@ -1,0 +1,94 @@
+// No user gets another variant than from 0.8.0. `SEEDS` and `SEED` choose the runs.
+import { type FlagContext, flags } from '@conclave/recipes';
+import { connect } from '@conclave/sdk';
+import { launchServer } from '@conclave/testkit';
+import fc from 'fast-check';
+import { expect, onTestFinished, type TestContext, test, vi } from 'vitest';
+import {
+  answersOf,
+  now,
+  oddIds,
+  type RandomFlag,
+  randomContexts,
+  randomFlags,
+  runs,
+  store,
+  withoutSource,
+} from '../../product/flags/random-flags.ts';
+import { versions } from '../versions.ts';
+import { loadRecipes } from './release.ts';
+
+type Compare = (flag: Omit<RandomFlag, 'inlined'>, contexts: readonly (FlagContext | undefined)[]) => Promise<void>;
+
+/** Runs `body` with a function that stores a flag by hand, and compares the answers, issues and warnings of both releases. */
+async function besideRelease(skip: TestContext['skip'], body: (compare: Compare) => Promise<void>): Promise<Set<unknown>> {
+  const earlier = (await loadRecipes(versions['0.8.0'])) ?? skip('the checkout lacks 0.8.0');
+  const codes = new Set<unknown>();
+  const logTo = (warnings: object[]) => {
+    const warn = (fields: { readonly code?: unknown }): void => {
+      if (String(fields.code).includes('FLAG')) warnings.push(fields);
+      codes.add(fields.code);
+    };
+    return { debug() {}, info() {}, warn, error: warn };
+  };
+  const theirWarnings: object[] = [];
+  const ourWarnings: object[] = [];
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address, log: logTo(theirWarnings) });
+  await using client = await connect({ endpoints: server.address, log: logTo(ourWarnings) });
+  for (const { runtime } of [old, client]) {
+    const clock = vi.spyOn(runtime, 'wall').mockReturnValue(now * 1_000 + 999);
+    onTestFinished(() => clock.mockRestore());
+  }
+  let projects = 0;
+  await body(async (flag, contexts) => {
+    const project = `random-${projects++}`;
+    theirWarnings.length = 0;
+    ourWarnings.length = 0;
+    await store(client, project, flag);
+    await using theirs = await earlier.flags(old, project);
+    await using ours = await flags(client, project);
+    try {
+      theirs.boolean(flag.name, false);
+    } catch {
+      // 0.8.0 throws at each read of a rule that has `fractional` or `sem_ver`, and a constant part that cannot be computed.
+      return;
+    }
+    ours.boolean(flag.name, false);
+    expect(ours.state.issues).toEqual(theirs.state.issues);
+    for (const [at, context] of contexts.entries())
+      expect(answersOf(ours, flag.name, context), `context ${at}`).toEqual(answersOf(theirs, flag.name, context));
+    // Some warnings need a hundred evaluations.
+    for (const shop of [theirs, ours]) for (let nth = 0; nth < 100; nth++) shop.boolean(flag.name, false, contexts[0]);
+    expect(ourWarnings.map(withoutSource)).toEqual(theirWarnings.map(withoutSource));
+    expect('ranAsCode' in globalThis).toBe(false);
+  });
+  return codes;
+}
+
+test.for([
+  ['well-formed', false],
+  ['malformed and unusual', true],
+] as const)('%s random rules give the answers and warnings of 0.8.0', async ([, isWild], { skip }) => {
+  const contexts = fc.array(randomContexts(true), { minLength: 1, maxLength: 24, size: 'max' });
+  await besideRelease(skip, (compare) => fc.assert(fc.asyncProperty(randomFlags(isWild), contexts, compare), runs(1_000, 5_000)));
+});
+
+test.for(['text', 'cbor'])('the hashing %s places ids of any length and type like 0.8.0', async (fractionalHashing, { skip }) => {
+  const names = Array.from({ length: 256 }, (_, at) => `v${at}`);
+  const variants = Object.fromEntries(names.map((name) => [name, name]));
+  const buckets = names.map((name, at) => [name, 8_000_000 + at]);
+  const id = { var: 'id' };
+  const ids = [[], [id], [{ cat: [{ var: '$flagd.flagKey' }, id] }], [{ cat: ['\ud83d', id, 'é'] }], [{ if: [id, id, 7] }]];
+  const users = [...oddIds, ...Array.from({ length: 200 }, (_, at) => `user ${at}`)];
+  const contexts = users.map((one) => ({ targetingKey: one as string, id: one }));
+  const codes = await besideRelease(skip, async (compare) => {
+    for (const name of ['f', 'ab', 'abc', 'größe/日本😀', ...[23, 24, 255, 256].map((length) => 'n'.repeat(length))])
+      for (const first of ids) {
+        const targeting = { fractional: [...first, ...buckets] };
+        const definition = { state: 'ENABLED', variants, defaultVariant: 'v0', targeting, metadata: { fractionalHashing } };
+        await compare({ name, definition, evaluators: {} }, contexts);
+      }
+  });
+  expect(codes).toContain('CONCLAVE_FLAG_NOT_EVALUATED');
+});
