@@ -91,6 +91,13 @@ test('copies odd objects without calling their getters, and shares instances of 
   expect(Object.entries(copy.named)).toEqual([['__proto__', { a: 1 }]]);
 });
 
+test('fields that are named like those of every object stay fields, and the prototype stays', () => {
+  const text = '{"__proto__":{"a":1},"constructor":"b","port":1}';
+  const copy = copyOf(JSON.parse(text), true);
+  expect(JSON.stringify(copy)).toBe(text);
+  expect(Object.getPrototypeOf(copy)).toBe(Object.prototype);
+});
+
 test('a declared default is a frozen copy', async () => {
   const upstream = { headers: { accept: 'text/plain' } };
   const shop = await flags(undefined, 'shop', { fixed: {}, defaults: { upstream } });
