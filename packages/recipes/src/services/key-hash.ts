@@ -15,7 +15,10 @@ export function byKey<One extends Hashed>(all: readonly One[], key: string): One
   let best: One | undefined;
   let highest = Number.NEGATIVE_INFINITY;
   for (const one of all) {
-    const score = -one.weight / Math.log(uniformOf(keyHash, one.hash));
+    const uniform = uniformOf(keyHash, one.hash);
+    // A score is at most weight / (1 - uniform), so most instances need no logarithm.
+    if (one.weight < highest * (1 - uniform)) continue;
+    const score = -one.weight / Math.log(uniform);
     if (score > highest || (score === highest && best !== undefined && one.id < best.id)) {
       highest = score;
       best = one;
