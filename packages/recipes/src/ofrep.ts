@@ -126,7 +126,7 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
   const headers = corsHeaders(options.origins ?? [], call);
   const json = (status: number, content: object): Answer => ({
     status,
-    headers: { ...headers, 'content-type': 'application/json', 'cache-control': 'no-store' },
+    headers: Object.assign({ 'content-type': 'application/json', 'cache-control': 'no-store' }, headers),
     text: JSON.stringify(content),
   });
   const found = route.exec(call.url);
@@ -153,22 +153,26 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
     if (!isObject(context)) return json(401, { errorDetails: 'the caller is not signed in' });
     // An empty list would switch every flag to its default value.
     if (!flags.isLoaded) return json(503, { key, errorCode: 'GENERAL', errorDetails: 'the flags are not loaded yet' });
-    const wanted = new Set<string>();
-    for (const name of key === undefined ? flags.versions.keys() : [key])
-      if (await verdictOf(await options.include(name), () => [])) wanted.add(name);
-    const results = flags.evaluateAll(context, (name) => wanted.has(name));
+    const wanted: string[] = [];
+    for (const name of key === undefined ? flags.versions.keys() : [key]) {
+      const verdict = options.include(name);
+      // Waiting for a boolean would cost more than evaluating the flag.
+      if (typeof verdict === 'boolean' ? verdict : await verdictOf(await verdict, () => [])) wanted.push(name);
+    }
+    const results = flags.evaluateAll(context, wanted.sort());
     if (key !== undefined) {
-      const details = results.get(key);
+      const details = results[0]?.[1];
       if (details === undefined) return json(404, { key, errorCode: 'FLAG_NOT_FOUND', errorDetails: 'there is no such flag' });
       return json(details.errorCode === undefined ? 200 : 400, toResult(key, details));
     }
-    const all = json(200, { flags: [...results].map(([name, details]) => toResult(name, details)) });
+    const all = json(200, { flags: results.map(([name, details]) => toResult(name, details)) });
     const etag = `"${createHash('sha256')
       .update(all.text ?? '')
       .digest('base64url')}"`;
     // A proxy that compresses the answer may have made the tag weak.
-    if (call.header('if-none-match')?.includes(etag)) return { status: 304, headers: { ...headers, etag }, text: undefined };
-    return { ...all, headers: { ...all.headers, etag } };
+    if (call.header('if-none-match')?.includes(etag)) return { status: 304, headers: Object.assign(headers, { etag }), text: undefined };
+    all.headers['etag'] = etag;
+    return all;
   } catch (err) {
     const message = `a request for the flags of ${flags.project} failed in the function context or include: handle its errors`;
     flags.client.runtime.log.warn({ code: 'CONCLAVE_OFREP_FAILED', err }, message);

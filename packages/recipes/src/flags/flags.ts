@@ -124,15 +124,11 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   }
 
   /** @internal Evaluates flags of any type at one point in time. A value is undefined if callers get their default values. */
-  evaluateAll(context: FlagContext, isWanted: (name: string) => boolean): ReadonlyMap<string, FlagDetails<JsonValue | undefined>> {
+  evaluateAll(context: FlagContext, names: readonly string[]): readonly (readonly [string, FlagDetails<JsonValue | undefined>])[] {
     const set = this.#init.current.value;
     const at = this.#init.client.runtime.wall();
-    return new Map(
-      [...set.versions.keys()]
-        .filter(isWanted)
-        .sort()
-        .map((name) => [name, set.evaluate(name, context, () => at)]),
-    );
+    const wall = (): number => at;
+    return names.filter((name) => set.versions.has(name)).map((name) => [name, set.evaluate(name, context, wall)]);
   }
 
   /**

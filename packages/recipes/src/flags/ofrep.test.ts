@@ -150,3 +150,17 @@ test('refuses to serve without a choice of flags', () => {
   expect(() => ofrepHandler(shop, undefined as never)).toThrow('() => true to serve all');
   expect(() => ofrepListener(shop, { origins: ['*'] } as never)).toThrow('needs the option include');
 });
+
+test('a verdict that is a boolean is not waited for, and flags come in the order of their names', async () => {
+  let turns = 0;
+  const seen = new Set<number>();
+  const include = (name: string): boolean => {
+    seen.add(turns);
+    queueMicrotask(() => turns++);
+    return name !== 'limit';
+  };
+  const answer = await (await post({ include }, '')).json();
+  expect(answer).toMatchObject({ flags: [{ key: 'a/b c' }, { key: 'checkout' }, { key: 'sizes' }] });
+  expect(seen.size).toBe(1);
+  expect(await (await post({ include: async (name) => name !== 'limit' }, '')).json()).toEqual(answer);
+});
