@@ -46,13 +46,13 @@ async function plugin(fastify: FastifyInstance, given: ConclaveOptions): Promise
   fastify.addHook('onClose', () => conclave.close());
   fastify.decorate('conclave', conclave as Conclave<Settings>);
 
-  const snapshots = new WeakMap<FastifyRequest, FlagReader>();
+  // A WeakMap of requests would cost more than the flags that they read.
+  const snapshot = Symbol('snapshot of the flags');
   if (options.flags !== undefined)
     fastify.decorateRequest('flags', {
-      getter(this: FastifyRequest) {
-        const snapshot = snapshots.get(this) ?? conclave.flags.snapshot();
-        snapshots.set(this, snapshot);
-        return snapshot;
+      getter(this: FastifyRequest & { [snapshot]?: FlagReader }) {
+        this[snapshot] ??= conclave.flags.snapshot();
+        return this[snapshot];
       },
     });
 
