@@ -7,7 +7,7 @@ import { rateLimit } from '@conclave/recipes/kit';
 import { ofrepHandler } from '@conclave/recipes/ofrep';
 import { toProvider } from '@conclave/recipes/openfeature';
 import { type Client, prefix, type StandardSchemaV1 } from '@conclave/sdk';
-import { InMemoryProvider, OpenFeature } from '@openfeature/server-sdk';
+import { OpenFeature } from '@openfeature/server-sdk';
 import Fastify, { type FastifyInstance } from 'fastify';
 import { contextOf, users } from './flag-cases.ts';
 import { type Call, inputs, listOf, type Row } from './row.ts';
@@ -30,9 +30,7 @@ const quarters = (names: readonly string[]) => Object.fromEntries(names.map((nam
 async function snapshotAndOpenFeature(_: Client, scale: number): Promise<Row[]> {
   const names = namesOf(20 * scale);
   const shop = await flags(undefined, 'shop', { fixed: quarters(names) });
-  const constant = { variants: { on: true }, defaultVariant: 'on', disabled: false };
   await OpenFeature.setProviderAndWait(`ours-${scale}`, toProvider(shop));
-  await OpenFeature.setProviderAndWait(`bare-${scale}`, new InMemoryProvider({ 'flag-7': constant }));
   const through = (domain: string): Call => {
     const client = OpenFeature.getClient(domain);
     return (at) => client.getBooleanValue('flag-7', false, contexts[at]);
@@ -46,7 +44,7 @@ async function snapshotAndOpenFeature(_: Client, scale: number): Promise<Row[]> 
     {
       name: `OpenFeature, one of ${names.length} flags`,
       ours: through(`ours-${scale}`),
-      others: { 'its in-memory provider, without a rule': through(`bare-${scale}`) },
+      others: { 'its SDK without a provider': through('none') },
     },
   ];
 }

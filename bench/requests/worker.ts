@@ -13,7 +13,7 @@ process.send?.('ready');
 async function timeRows({ group, ...timing }: Order): Promise<readonly Timed[]> {
   const rows = await (group === 'flags' ? flagRows : otherRows)(client);
   // A service has many kinds of flags, so no row may run on code that was optimised for it alone.
-  for (const row of rows) await timeRow(row, { rounds: 0, ms: 10 });
+  for (const row of rows) await timeRow(row, { rounds: 0, ms: 20 });
   const timed: Timed[] = [];
   for (const row of rows) timed.push(await timeRow(row, timing));
   return timed;
