@@ -5,6 +5,7 @@
 // - `fractional` without an id gives null, also within an iterator, where flagd-core fails.
 // - `fractionalHashing: 'cbor'` selects a hashing that flagd-core does not have.
 // - Evaluators may refer to each other in any order, so flagd-core gets the rule without references.
+// - We do not copy a plain context, so a rule also sees its own attributes that are not enumerable. 0.8.0 did not.
 // - A flag whose rule cannot be compiled is left out, even if it is disabled, and the message names its fault.
 // - A result that has no text gives an error in the details. flagd-core throws.
 // - `$flagd.timestamp` is the time of the client's runtime, and stands still in a snapshot.
@@ -58,8 +59,6 @@ test('random rules give the values and details of flagd-core, and their text nev
     const oracle = flagdWith(flag.name, flag.inlined);
     const enabled = flagdWith('f', { ...flag.inlined, state: 'ENABLED' }).resolve('boolean', 'f', false);
     if (enabled.errorCode === 'PARSE_ERROR') {
-      // See the last test.
-      fc.pre(!/"(?:fractional|sem_ver)":/.test(JSON.stringify(flag.inlined)));
       expect(ours.details(flag.name, true)).toMatchObject({ value: true, reason: 'ERROR', errorCode: 'PARSE_ERROR' });
       return;
     }
@@ -94,8 +93,8 @@ test('an id of any length and type is placed where flagd-core places its text', 
   }
 });
 
-// The engine throws NaN while it compiles this rule, and the compiler takes the missing message for success.
-test.fails('a split with a constant part that cannot be computed gives the default value', async () => {
+// The engine throws NaN while it compiles this rule.
+test('a split with a constant part that cannot be computed gives the default value', async () => {
   const targeting = { fractional: [['a', { '+': ['a', 1] }]] };
   await store(client, 'constant', { name: 'f', definition: { state: 'ENABLED', variants: { a: true }, targeting }, evaluators: {} });
   await using ours = await flags(client, 'constant');

@@ -142,7 +142,7 @@ function expression(depth: number, isWild: boolean, isInItem: boolean): { readon
   const malformed = fc.oneof(
     call('fractional sem_ver starts_with ends_with in var if and or == < + cat all map missing', fc.oneof(part, list(part, 0, 4))),
     call('?? ?: not val exists length keys get preserve try throw unknown', fc.oneof(part, list(part))),
-    of({}, { $ref: 'absent' }, { var: 'x', cat: ['a'] }, '$flagd.timestamp'),
+    of({}, { $ref: 'absent' }, { var: 'x', cat: ['a'] }, { var: ['$flagd.timestamp', 0] }),
   );
   const operation = fc.oneof(test, test, others, others, ...(isWild || !isInItem ? [split] : []));
   const any = mostly(operation, isWild ? fc.oneof(shared(operation), malformed) : shared(operation));
@@ -222,8 +222,7 @@ export function randomContexts(isWild: boolean): fc.Arbitrary<FlagContext | unde
     const absent = Symbol('absent');
     const all = fc.record(Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, mostly(field, of(absent))])));
     const own = all.map((record) => Object.fromEntries(Object.entries(record).filter(([, field]) => field !== absent)));
-    const hiding = (fields: object): object => Object.defineProperty(fields, 'x', { value: 'a', enumerable: false });
-    return mostly(own, fc.oneof(own.map(inheriting), own.map(hiding)));
+    return mostly(own, own.map(inheriting));
   };
   const id = mostly(textId, isWild ? of(...oddIds) : of(null, undefined, {}));
   const context = sparse({

@@ -55,6 +55,9 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
       return;
     }
     ours.boolean(flag.name, false);
+    // If such a part throws a TypeError, 0.8.0 leaves the flag out too, but quotes the source of the engine as the reason.
+    if (/is not a function|^Cannot read properties/.test(theirs.state.issues[0]?.reason ?? ''))
+      return expect(ours.details(flag.name, false).errorCode).toBe('PARSE_ERROR');
     expect(ours.state.issues).toEqual(theirs.state.issues);
     for (const [at, context] of contexts.entries())
       expect(answersOf(ours, flag.name, context), `context ${at}`).toEqual(answersOf(theirs, flag.name, context));

@@ -43,13 +43,25 @@ export class BucketHash {
 
   /** Adds the deterministic CBOR of a value. */
   addCbor(value: unknown): this {
-    if (typeof value !== 'string' || value.length > textMax) return this.add(encode(withIntegers(value)));
-    const length = cbor.write(value, 3);
+    return typeof value === 'string' ? this.addCborText('', value) : this.add(encode(withIntegers(value)));
+  }
+
+  /** Adds the CBOR of a text that is given in two parts. */
+  addCborText(first: string, second: string): this {
+    if (first.length + second.length > textMax) return this.add(encode(first + second));
+    let end = copyAscii(first, 3);
+    if (end < 0) end = 3 + cbor.write(first + second, 3);
+    else {
+      const start = end;
+      end = copyAscii(second, start);
+      if (end < 0) end = start + cbor.write(second, start);
+    }
+    const length = end - 3;
     // The head tells the length in one of three forms, and ends where the text begins.
     cbor[0] = 0x79;
     cbor[1] = length < 256 ? 0x78 : length >> 8;
     cbor[2] = length < 24 ? 0x60 + length : length;
-    return this.add(cbor, length < 24 ? 2 : length < 256 ? 1 : 0, 3 + length);
+    return this.add(cbor, length < 24 ? 2 : length < 256 ? 1 : 0, end);
   }
 
   /** Returns a whole number from 0 to 2^32 - 1. */
@@ -59,6 +71,16 @@ export class BucketHash {
     hash = Math.imul(hash ^ (hash >>> 13), 0xc2b2ae35);
     return (hash ^ (hash >>> 16)) >>> 0;
   }
+}
+
+/** Returns the position after the text, or -1 if it is not ASCII. For a short text, this is faster than `write`. */
+function copyAscii(text: string, start: number): number {
+  for (let at = 0; at < text.length; at++) {
+    const code = text.charCodeAt(at);
+    if (code > 0x7f) return -1;
+    cbor[start + at] = code;
+  }
+  return start + text.length;
 }
 
 function scrambled(block: number): number {

@@ -6,14 +6,21 @@ import type { FlagContext } from '../definition/flag-definition.ts';
 import { isConstantList, type Operation } from '../definition/rule.ts';
 import { isShared } from './evaluators.ts';
 import { operationFault } from './faults.ts';
-import { affixTest, type Operator, type Subject, split, versionTest } from './operators.ts';
+import { affixTest, type Operator, type Subject, split, twoParts, versionTest } from './operators.ts';
 import { type Compared, comparedIn } from './type-check.ts';
 
 export { Subject } from './operators.ts';
 
-/** `item` within an operator that gives its inner rule other data than the context, such as `some`. */
-type Scope = 'context' | 'item';
+/**
+ * Place within a rule. `logic` is the rule itself, and what only {@link logical} operators enclose. `item` is within an operator that gives
+ * its inner rule other data than the context, such as `some`. Any other place is a `value`.
+ */
+type Scope = 'logic' | 'value' | 'item';
 
+/** Code of a rule. It is `deterministic` if the engine has computed its result already. */
+type Built = ((context: object) => unknown) & { readonly deterministic: boolean };
+
+const logical: ReadonlySet<string> = new Set(['if', 'and', 'or', '!', '!!']);
 /** Operators whose second argument has the scope `item`. */
 const iterators: ReadonlySet<string> = new Set(['all', 'every', 'filter', 'map', 'none', 'reduce', 'some']);
 /** Operators whose later arguments all have it. */
@@ -31,7 +38,7 @@ const subjectOf = (): Subject => running as Subject;
 export class CompiledRule {
   readonly #engine = new LogicEngine();
   readonly #root: unknown;
-  readonly #run: (context: object) => unknown;
+  readonly #run: Built;
   /** Operations outside of its evaluators. */
   #operations: Operation[] = [];
   readonly #evaluators = new Set<CompiledRule>();
@@ -46,7 +53,7 @@ export class CompiledRule {
   /** @param rule - result of `Evaluators.resolve` @throws anything, for a rule that cannot be compiled */
   constructor(rule: unknown) {
     this.#root = rule;
-    this.#run = this.#engine.build(this.#prepared(rule, 'context')) as (context: object) => unknown;
+    this.#run = this.#engine.build(this.#prepared(rule, 'logic')) as Built;
     const evaluators = [...this.#evaluators];
     this.fault = [...this.#operations.map(operationFault), ...evaluators.map(({ fault }) => fault)].find(Boolean);
     this.compared = [...new Set([...comparedIn(this.#operations), ...evaluators.flatMap(({ compared }) => compared)])];
@@ -77,12 +84,12 @@ export class CompiledRule {
   #prepared(part: unknown, scope: Scope): unknown {
     if (Array.isArray(part)) {
       if (!isConstantList(part)) return part.map((inner) => this.#prepared(inner, scope));
-      return part.length < longList ? part : this.#call(() => part);
+      return part.length < longList ? part : this.#call(() => part, [], true);
     }
     // `{}` is data, and the engine refuses an object with several operators.
     const [entry, ...more] = isObject(part) ? Object.entries(part) : [];
     if (entry === undefined || more.length > 0) return part;
-    if (part !== this.#root && scope === 'context' && isShared(part as object)) return this.#callEvaluator(CompiledRule.of(part));
+    if (part !== this.#root && scope === 'logic' && isShared(part as object)) return this.#callEvaluator(CompiledRule.of(part));
     const [operator, given] = entry;
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
     this.#operations.push([operator, args]);
@@ -94,7 +101,7 @@ export class CompiledRule {
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
     const [first, second] = args;
     const calling = (call: Operator, inner = given): object => this.#call(call, this.#preparedArguments(operator, inner, scope));
-    const ofFlagd = (call: Operator): object => calling(scope === 'context' ? call : refuseInItem);
+    const ofFlagd = (call: Operator): object => calling(scope === 'item' ? refuseInItem : call);
     switch (operator) {
       case 'starts_with':
         return ofFlagd(affixTest('startsWith'));
@@ -103,28 +110,36 @@ export class CompiledRule {
       case 'sem_ver':
         return ofFlagd(versionTest(args, subjectOf));
       case 'fractional': {
-        if (scope === 'item') return calling(refuseSplitInItem);
         const id = Array.isArray(first) ? [] : [first];
         const buckets = args.slice(id.length);
-        const isConstant = Array.isArray(given) && args.length > 0 && buckets.every((one) => Array.isArray(one) && isConstantList(one));
-        return calling(
-          split(Array.isArray(given) ? id[0] : undefined, isConstant ? buckets : undefined, subjectOf),
-          isConstant ? id : given,
+        const isConstant =
+          scope !== 'item' && Array.isArray(given) && args.length > 0 && buckets.every((one) => Array.isArray(one) && isConstantList(one));
+        const call = split(
+          {
+            id: Array.isArray(given) ? id[0] : undefined,
+            constant: isConstant ? buckets : undefined,
+            refuse: scope === 'item' ? refuseInItem : undefined,
+          },
+          subjectOf,
         );
+        return isConstant
+          ? this.#call(
+              call,
+              id.map((one) => this.#preparedId(one)),
+            )
+          : calling(call);
       }
       case 'in': {
         if (!Array.isArray(given) || !Array.isArray(second) || !isConstantList(second)) return undefined;
         const values = setsByList.get(second) ?? new Set(second);
         setsByList.set(second, values);
-        return calling((item) => values.has(item[0]), [first]);
+        return this.#call((item) => values.has(item[0]), this.#preparedArguments(operator, [first], scope), true);
       }
       case 'var':
-        if (scope === 'context' && first === '$flagd.flagKey') return this.#call(() => subjectOf().name);
-        if (scope === 'context' && first === '$flagd.timestamp') {
-          this.#isTimed = true;
-          return this.#call(() => subjectOf().seconds);
-        }
-        return this.#noteReads([first], scope);
+        if (scope === 'item' || (first !== '$flagd.flagKey' && first !== '$flagd.timestamp')) return this.#noteReads([first], scope);
+        this.#isTimed ||= first === '$flagd.timestamp';
+        // The engine checks the types in a comparison differently beside a `var`, so this stays one, of a name that no context has.
+        return { var: ['\0', this.#call(first === '$flagd.flagKey' ? () => subjectOf().name : () => subjectOf().seconds)] };
       case 'missing':
         return this.#noteReads(args, scope);
       case 'missing_some':
@@ -139,7 +154,18 @@ export class CompiledRule {
     }
   }
 
-  #preparedArguments(operator: string, given: unknown, scope: Scope): unknown {
+  /** Keeps the two parts of an id apart, if `cat` joins two attributes and the result goes straight to `fractional`. */
+  #preparedId(id: unknown): unknown {
+    const [[operator, given] = [], ...more] = isObject(id) && !isShared(id) ? Object.entries(id) : [];
+    if (!Array.isArray(given) || more.length > 0) return this.#prepared(id, 'value');
+    if (operator === 'if' && given.length === 3)
+      return { if: [this.#prepared(given[0], 'value'), this.#preparedId(given[1]), this.#preparedId(given[2])] };
+    const isPair = operator === 'cat' && given.length === 2 && given.every((part) => typeof Object(part).var === 'string');
+    return isPair ? this.#call(twoParts, this.#preparedArguments(operator, given, 'value')) : this.#prepared(id, 'value');
+  }
+
+  #preparedArguments(operator: string, given: unknown, outer: Scope): unknown {
+    const scope = outer === 'logic' && !logical.has(operator) ? 'value' : outer;
     if (operator === 'preserve') return given;
     if (operator === 'eachKey' && isObject(given))
       return Object.fromEntries(Object.entries(given).map(([name, part]) => [name, this.#prepared(part, scope)]));
@@ -163,13 +189,17 @@ export class CompiledRule {
     this.#isTimed ||= evaluator.#isTimed;
     this.#needsCopy ||= evaluator.#needsCopy;
     const run = evaluator.#run;
-    return this.#call((_, context) => run(context));
+    return this.#call((_, context) => run(context), [], run.deterministic);
   }
 
-  /** Returns an operation that calls a function with the values of `args`. The code gets only a name that is made here. */
-  #call(operator: Operator, args: unknown = []): object {
+  /**
+   * Returns an operation that calls a function with the values of `args`. The code gets only a name that is made here.
+   *
+   * @param isPure - lets the engine compute a constant call ahead. It must match the replaced operation, because that changes some results
+   */
+  #call(operator: Operator, args: unknown = [], isPure = false): object {
     const name = `call${this.#callCount++}`;
-    this.#engine.addMethod(name, operator);
+    this.#engine.addMethod(name, operator, { deterministic: isPure });
     return { [name]: args };
   }
 }
@@ -178,6 +208,3 @@ export class CompiledRule {
 function refuseInItem(): never {
   throw new TypeError('the operators of flagd cannot be applied to the items of a list');
 }
-
-const refuseSplitInItem: Operator = ([first = null], item) =>
-  first === null || (Array.isArray(first) && !item.targetingKey) ? null : refuseInItem();

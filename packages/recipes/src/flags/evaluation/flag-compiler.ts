@@ -175,7 +175,7 @@ export class FlagCompiler {
       // All callers get the same objects. Frozen, they cannot be modified by one of them.
       const metadata = definition.metadata ?? {};
       freeze([definition.variants, metadata]);
-      const rule = Object.keys(targeting ?? {}).length === 0 ? undefined : this.#ruleOf(targeting);
+      const rule = Object.keys(targeting ?? {}).length === 0 ? undefined : this.#ruleOf(name, targeting);
       const subject = new this.#rules.Subject(name, metadata[hashingField] === 'cbor', this.#faultReporterOf(name));
       const structureProblem = structureFault(definition);
       const flaw = structureProblem ?? effectFault(definition, targeting) ?? rule?.fault ?? this.#flagSchemaFault(definition);
@@ -197,12 +197,12 @@ export class FlagCompiler {
     }
   }
 
-  #ruleOf(targeting: unknown): CompiledFlag['rule'] {
+  #ruleOf(name: string, targeting: unknown): CompiledFlag['rule'] {
     try {
       return this.#rules.CompiledRule.of(targeting);
     } catch (cause) {
-      // The engine also throws values that are no errors, such as NaN.
-      throw new TypeError(`the rule cannot be compiled${cause instanceof Error ? `: ${cause.message}` : ''}`, { cause });
+      const remedy = cause instanceof EvalError ? ': rules need code generation, which this process forbids' : '';
+      throw new TypeError(`Invalid targeting configuration for flag '${name}'${remedy}`, { cause });
     }
   }
 

@@ -123,7 +123,12 @@ export class FlagSet {
     if (flag === undefined) return this.#missing(name, defaultValue);
     const { rule, metadata: flagMetadata } = flag;
     if (flag.state === 'DISABLED') return { value: defaultValue, reason: 'DISABLED', flagMetadata };
-    const matched = rule && variantByRule(flag, rule, context, wall);
+    let matched: string | undefined | null;
+    try {
+      matched = rule && variantByRule(flag, rule, context, wall);
+    } catch (error) {
+      return { ...failed(flag, defaultValue, 'GENERAL', String(error)), flagMetadata: {} };
+    }
     if (matched === null) return failed(flag, defaultValue, 'GENERAL', `Error evaluating targeting rule for flag '${name}'`);
     const variant = matched ?? flag.defaultVariant;
     if (variant === undefined) return { value: defaultValue, reason: 'DEFAULT', flagMetadata };
@@ -176,23 +181,26 @@ export class FlagSet {
   }
 }
 
-/** Returns undefined if the rule chooses no variant, and null if it fails. */
+/** Returns undefined if the rule chooses no variant, and null if it fails. @throws if its result cannot be converted to text */
 function variantByRule(
   flag: CompiledFlag,
   rule: CompiledRule,
   given: FlagContext | undefined,
   wall: () => number,
 ): string | undefined | null {
+  let result: unknown;
+  let context: FlagContext | undefined;
   try {
     // Only own attributes count, so an instance of a class is copied.
-    const context = given !== undefined && given !== null && Object.getPrototypeOf(given) === Object.prototype ? given : { ...given };
-    flag.checkTypes?.(context);
-    const result = rule.evaluate(flag.subject, context, wall);
-    return typeof result === 'string' ? result : (result as object | undefined)?.toString();
+    context = given !== undefined && given !== null && Object.getPrototypeOf(given) === Object.prototype ? given : { ...given };
+    result = rule.evaluate(flag.subject, context, wall);
   } catch {
     // The caller reports the failure. What the engine throws, such as NaN, would explain nothing.
     return null;
+  } finally {
+    if (context !== undefined) flag.checkTypes?.(given ?? context);
   }
+  return typeof result === 'string' ? result : (result as object | undefined)?.toString();
 }
 
 function failed<T>({ subject, metadata }: CompiledFlag, value: T, errorCode: string, errorMessage: string): FlagDetails<T> {

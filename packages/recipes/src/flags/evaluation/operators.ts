@@ -103,6 +103,21 @@ function order(one: Version, other: Version): number {
   return Number(other.prerelease !== undefined) - Number(one.prerelease !== undefined);
 }
 
+/** Id from `cat` with two parts, as `splitBy` writes it. Joining them would take as long as the rest of the evaluation. */
+class TwoParts {
+  readonly first: string;
+  readonly second: string;
+
+  constructor(first: string, second: string) {
+    this.first = first;
+    this.second = second;
+  }
+}
+
+/** Stands for such a `cat` in the id of `fractional`. */
+// biome-ignore lint/style/useTemplate: the engine converts an object with `+`, which prefers `valueOf`
+export const twoParts: Operator = (given) => new TwoParts('' + (given[0] as string), '' + (given[1] as string));
+
 /** Shares of a `fractional` rule. */
 class Buckets {
   readonly #variants: readonly unknown[];
@@ -113,7 +128,7 @@ class Buckets {
   constructor(given: readonly unknown[]) {
     this.#fault = bucketsFault(given, false);
     const all = this.#fault === undefined ? (given as readonly (readonly [unknown, number?])[]) : [];
-    const buckets = all.some(([variant]) => Object(variant) === variant) ? [] : all;
+    const buckets = all.every(([variant]) => ['string', 'number', 'boolean'].includes(typeof (variant ?? ''))) ? all : [];
     let sum = 0n;
     const sums = buckets.map(([, weight = 1]) => (sum += BigInt(Math.max(0, weight))));
     this.#variants = buckets.map(([variant]) => variant ?? null);
@@ -129,13 +144,17 @@ class Buckets {
   }
 }
 
-/**
- * Returns `fractional`.
- *
- * @param id - rule of the id, to report the attributes that it never finds
- * @param constant - buckets without a rule in them. The operator then gets only the id, or nothing for the `targetingKey`.
- */
-export function split(id: unknown, constant: readonly unknown[] | undefined, subjectOf: () => Subject): Operator {
+interface Split {
+  /** Rule of the id, to report the attributes that it never finds. */
+  readonly id: unknown;
+  /** Buckets without a rule in them. The operator then gets only the id, or nothing for the `targetingKey`. */
+  readonly constant: readonly unknown[] | undefined;
+  /** Called in place of choosing a bucket. */
+  readonly refuse: (() => never) | undefined;
+}
+
+/** Returns `fractional`. */
+export function split({ id, constant, refuse }: Split, subjectOf: () => Subject): Operator {
   const prepared = constant && new Buckets(constant);
   const parts = attributesIn(id).map((names) => ({ names, misses: 0 }));
   return (given, context) => {
@@ -147,6 +166,7 @@ export function split(id: unknown, constant: readonly unknown[] | undefined, sub
     const hash = isImplicit ? implicitHash(context.targetingKey || undefined, subject) : explicitHash(first, subject);
     if (!isImplicit && first !== null) for (const part of parts) if (part.misses >= 0) checkPart(part, context, subject);
     if (hash === undefined) return null;
+    refuse?.();
     if (prepared !== undefined && !isFirstBucket) return prepared.variantOf(hash, subject);
     return new Buckets([...given.slice(isImplicit ? 0 : 1), ...(constant ?? [])]).variantOf(hash, subject);
   };
@@ -166,6 +186,8 @@ function implicitHash(id: unknown, subject: Subject): number | undefined {
 
 function explicitHash(id: unknown, subject: Subject): number | undefined {
   if (isMissing(id, subject, 'the attribute that it splits by')) return undefined;
+  if (id instanceof TwoParts)
+    return (subject.isCbor ? new BucketHash().addCborText(id.first, id.second) : new BucketHash().add(id.first).add(id.second)).result();
   if (subject.isCbor) return new BucketHash().addCbor(id).result();
   if (typeof id !== 'object') return new BucketHash().add(`${id as string}`).result();
   subject.onFault('its rule fractional needs text or a number to split by');

@@ -59,7 +59,7 @@ export function comparedIn(operations: readonly Operation[]): readonly Compared[
   const merged = new Map<string, unknown[]>();
   const add = (variable: unknown, list: unknown, isList: boolean): void => {
     const [attribute] = [Object(Object(variable).merge?.[0] ?? variable).var].flat();
-    if (typeof attribute !== 'string' || !Array.isArray(list)) return;
+    if (typeof attribute !== 'string' || attribute.startsWith('$flagd.') || !Array.isArray(list)) return;
     const id = `${isList} ${attribute}`;
     if (list.length >= sharedLength) all.push({ attribute, isList, list });
     else if (merged.get(id)?.push(...list) === undefined) {
