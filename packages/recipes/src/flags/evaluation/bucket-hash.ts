@@ -49,13 +49,9 @@ export class BucketHash {
   /** Adds the CBOR of a text that is given in two parts. */
   addCborText(first: string, second: string): this {
     if (first.length + second.length > textMax) return this.add(encode(first + second));
-    let end = copyAscii(first, 3);
+    let end = writeUtf8(first, 3);
+    if (end >= 0) end = writeUtf8(second, end);
     if (end < 0) end = 3 + cbor.write(first + second, 3);
-    else {
-      const start = end;
-      end = copyAscii(second, start);
-      if (end < 0) end = start + cbor.write(second, start);
-    }
     const length = end - 3;
     // The head tells the length in one of three forms, and ends where the text begins.
     cbor[0] = 0x79;
@@ -73,14 +69,17 @@ export class BucketHash {
   }
 }
 
-/** Returns the position after the text, or -1 if it is not ASCII. For a short text, this is faster than `write`. */
-function copyAscii(text: string, start: number): number {
+/** Returns the position after the text, or -1 if it has a surrogate. For an id, `write` takes as long as the rest of the evaluation. */
+function writeUtf8(text: string, start: number): number {
+  let end = start;
   for (let at = 0; at < text.length; at++) {
     const code = text.charCodeAt(at);
-    if (code > 0x7f) return -1;
-    cbor[start + at] = code;
+    if (code >= 0xd800 && code < 0xe000) return -1;
+    if (code >= 0x800) cbor[end++] = 0xe0 | (code >> 12);
+    if (code >= 0x80) cbor[end++] = (code < 0x800 ? 0xc0 : 0x80) | ((code >> 6) & 0x3f);
+    cbor[end++] = code < 0x80 ? code : 0x80 | (code & 0x3f);
   }
-  return start + text.length;
+  return end;
 }
 
 function scrambled(block: number): number {
