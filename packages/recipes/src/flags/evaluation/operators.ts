@@ -1,6 +1,6 @@
 /** The operators that flagd adds to JsonLogic. Each prepares the constant parts of its rule once. */
 
-import { coerce, parse, type SemVer } from 'semver';
+import { coerce, compare, parse, type SemVer } from 'semver';
 import { bucketsFault } from '../definition/fractional.ts';
 import { operationsIn } from '../definition/rule.ts';
 import { BucketHash } from './bucket-hash.ts';
@@ -42,12 +42,19 @@ export function affixTest(method: 'startsWith' | 'endsWith'): Operator {
 }
 
 interface Version extends Pick<SemVer, 'major' | 'minor' | 'patch'> {
-  /** Set for a version such as 2.1.0-beta.1. */
-  readonly prerelease: SemVer | undefined;
+  /** Whole text of a version such as 2.1.0-beta.1; undefined for a release. */
+  readonly prerelease: string | undefined;
 }
 
-/** Matches the usual versions, for which the library takes several times as long. */
-const plainVersion = /^v?(0|[1-9]\d{0,14})(?:\.(0|[1-9]\d{0,14})(?:\.(0|[1-9]\d{0,14}))?)?$/i;
+const number = String.raw`(0|[1-9]\d{0,14})`;
+const label = String.raw`(?:0|[1-9]\d*|\d*[a-z-][a-z\d-]*)`;
+/** Matches the usual versions. The library takes a microsecond to parse one, and nine to refuse one. */
+const usualVersion = new RegExp(
+  String.raw`^v?${number}(?:\.${number}(?:\.${number}(-${label}(?:\.${label})*)?(?:\+[a-z\d-]+(?:\.[a-z\d-]+)*)?)?)?$`,
+  'i',
+);
+/** Matches the other texts that the library may accept. */
+const unusualVersion = /^v?\s|\s$|^vv|\d{16}|^v?\d+(?:\.\d+)?$|.{256}/i;
 
 const comparisons = new Map<unknown, (one: Version, other: Version) => boolean>([
   ['=', (one, other) => order(one, other) === 0],
@@ -67,10 +74,10 @@ export function versionTest(args: readonly unknown[], subjectOf: () => Subject):
     const subject = subjectOf();
     const one = left ?? versionOf(given[0]);
     const other = right ?? versionOf(given[2]);
-    const compare = comparisons.get(String(given[1]));
-    if (given.length === 3 && one !== null && other !== null && compare !== undefined) {
+    const test = comparisons.get(String(given[1]));
+    if (given.length === 3 && one !== null && other !== null && test !== undefined) {
       subject.versionMisses = Number.NEGATIVE_INFINITY;
-      return compare(one, other);
+      return test(one, other);
     }
     if (!given.some((part) => (part ?? '') === '')) subject.onFault('its rule sem_ver got a value that is not a version such as 2.1.0');
     else if (++subject.versionMisses === missesMax)
@@ -80,18 +87,20 @@ export function versionTest(args: readonly unknown[], subjectOf: () => Subject):
 }
 
 function versionOf(given: unknown): Version | null {
-  const plain = plainVersion.exec(String(given));
-  if (plain !== null) return { major: Number(plain[1]), minor: Number(plain[2] ?? 0), patch: Number(plain[3] ?? 0), prerelease: undefined };
-  const text = String(given).replace(/^v/i, '');
-  // The library takes microseconds to refuse a text, such as that of a missing attribute.
-  const parsed = /^\d+(?:\.\d+)?$/.test(text) ? coerce(text) : text.includes('.') ? parse(text) : null;
+  const whole = String(given);
+  const usual = whole.length < 256 ? usualVersion.exec(whole) : null;
+  if (usual !== null)
+    return {
+      major: Number(usual[1]),
+      minor: Number(usual[2] ?? 0),
+      patch: Number(usual[3] ?? 0),
+      prerelease: usual[4] && whole.replace(/^v/i, ''),
+    };
+  if (!unusualVersion.test(whole)) return null;
+  const text = whole.replace(/^v/i, '');
+  const parsed = /^\d+(?:\.\d+)?$/.test(text) ? coerce(text) : parse(text);
   return (
-    parsed && {
-      major: parsed.major,
-      minor: parsed.minor,
-      patch: parsed.patch,
-      prerelease: parsed.prerelease.length > 0 ? parsed : undefined,
-    }
+    parsed && { major: parsed.major, minor: parsed.minor, patch: parsed.patch, prerelease: parsed.prerelease.length > 0 ? text : undefined }
   );
 }
 
@@ -99,7 +108,7 @@ function versionOf(given: unknown): Version | null {
 function order(one: Version, other: Version): number {
   const byNumbers = one.major - other.major || one.minor - other.minor || one.patch - other.patch;
   if (byNumbers !== 0) return byNumbers;
-  if (one.prerelease !== undefined && other.prerelease !== undefined) return one.prerelease.comparePre(other.prerelease);
+  if (one.prerelease !== undefined && other.prerelease !== undefined) return compare(one.prerelease, other.prerelease);
   return Number(other.prerelease !== undefined) - Number(one.prerelease !== undefined);
 }
 
