@@ -25,7 +25,11 @@ test('a change that is too large is refused before it is validated', async () =>
     () => ops.set('shop', 'f', invalid),
     () => ops.import('shop', { flags: { f: invalid } }, { preview: true }),
   ])
-    await expect(change()).rejects.toMatchObject({ code: 'request-too-large', outcome: 'not-applied' });
+    await expect(change()).rejects.toMatchObject({
+      code: 'request-too-large',
+      outcome: 'not-applied',
+      message: expect.stringContaining('split a long list'),
+    });
   await shop.set('f', flagOf('x'.repeat(700_000)));
   expect(shop.list()).toHaveLength(1);
 });

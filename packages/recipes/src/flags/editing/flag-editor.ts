@@ -562,6 +562,10 @@ export async function assertFits(
   try {
     await store.write(request, { targets: [prefix(layout.home)], since: -1n, existing: [] }, { deadlineMs, signal });
   } catch (error) {
+    if (isConclaveError(error, 'request-too-large')) {
+      const message = `the change of ${[...writes.keys()].slice(0, 3).join(', ')} is too large for the store, which gets each value twice: split a long list over several evaluators, and write them one by one`;
+      throw new ConclaveError({ code: error.code, message, outcome: 'not-applied', cause: error });
+    }
     // A preview needs neither the permission nor the space to write.
     if (!isConclaveError(error, 'permission-denied') && !isConclaveError(error, 'no-space')) throw wrapWithOutcome(error, 'not-applied');
   }
