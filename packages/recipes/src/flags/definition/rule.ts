@@ -12,15 +12,17 @@ export function isConstantList(list: readonly unknown[]): boolean {
   return isConstant;
 }
 
-/** Returns the variants that a rule can result in. Leaves out computed names. */
-export function variantsIn(rule: unknown): readonly string[] {
+/** Returns the variants that a rule can result in. Leaves out computed names, and visits a shared evaluator only once. */
+export function variantsIn(rule: unknown, seen: Set<object> = new Set()): readonly string[] {
   if (typeof rule === 'string') return [rule];
-  if (typeof rule !== 'object' || rule === null || Array.isArray(rule)) return [];
+  if (typeof rule !== 'object' || rule === null || Array.isArray(rule) || seen.has(rule)) return [];
+  seen.add(rule);
   const [[operator, given] = []] = Object.entries(rule);
   if (!Array.isArray(given)) return [];
   // Conditions and results alternate. An additional last item is the result for all other cases.
-  if (operator === 'if') return given.flatMap((part, at) => (at % 2 === 1 || (at > 0 && at === given.length - 1) ? variantsIn(part) : []));
-  if (operator === 'fractional') return given.flatMap((bucket) => (Array.isArray(bucket) ? variantsIn(bucket[0]) : []));
+  if (operator === 'if')
+    return given.flatMap((part, at) => (at % 2 === 1 || (at > 0 && at === given.length - 1) ? variantsIn(part, seen) : []));
+  if (operator === 'fractional') return given.flatMap((bucket) => (Array.isArray(bucket) ? variantsIn(bucket[0], seen) : []));
   return [];
 }
 

@@ -3,7 +3,9 @@ import { type Logger, put } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
 import type { StoredKey } from '../../core/key-store.ts';
+import { variantsIn } from '../definition/rule.ts';
 import { FlagLayout } from '../layout.ts';
+import { Evaluators } from './evaluators.ts';
 import { FlagCompiler } from './flag-compiler.ts';
 
 const home = 'conclave/flags/1/shop/';
@@ -65,6 +67,13 @@ test('flags that share a split each hash their own name', async () => {
     );
   expect(shared).toEqual(own);
   expect(shared?.[0]).not.toEqual(shared?.[1]);
+});
+
+test('the search for variants visits each evaluator once, however many ways lead to it', () => {
+  const branches = (at: number) => (at === 0 ? ['on', 'typo'] : Array(2).fill({ $ref: `e${at - 1}` }));
+  const sources = new Map(Array.from({ length: 10 }, (_, at) => [`e${at}`, { rule: { if: [{ var: 'a' }, ...branches(at)] } }]));
+  const { rule } = new Evaluators(sources).resolve({ if: [{ var: 'b' }, { $ref: 'e9' }, 'off'] });
+  expect(variantsIn(rule)).toEqual(['on', 'typo', 'off']);
 });
 
 test.each([
