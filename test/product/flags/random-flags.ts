@@ -105,7 +105,8 @@ function expression(depth: number, isWild: boolean, isInItem: boolean): { readon
   const buckets = list(mostly(fc.tuple(variant, weight), mostly(fc.tuple(variant), of([], ['a', 1, 1]))), 1, 4);
   const id = fc.oneof(
     of({ var: 'id' }, { var: 'targetingKey' }, { var: 'absent' }, { cat: [{ var: '$flagd.flagKey' }, { var: 'targetingKey' }] }),
-    call('cat', list(fc.oneof(of({ var: 'id' }), part), 1)),
+    // Around `and` or `or`, the engine's `cat` can give a boolean, by which flagd-core does not split.
+    call('cat', list(fc.oneof(of({ var: 'id' }), isWild ? part : scalar), 1)),
     isWild ? part : text,
   );
   const split = call(

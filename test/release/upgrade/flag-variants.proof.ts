@@ -56,8 +56,10 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
     }
     ours.boolean(flag.name, false);
     // If such a part throws a TypeError, 0.8.0 leaves the flag out too, but quotes the source of the engine as the reason.
-    if (/is not a function|^Cannot read properties/.test(theirs.state.issues[0]?.reason ?? ''))
-      return expect(ours.details(flag.name, false).errorCode).toBe('PARSE_ERROR');
+    if (/is not a function|^Cannot read properties/.test(theirs.state.issues[0]?.reason ?? '')) {
+      expect(ours.details(flag.name, false).errorCode).toBe('PARSE_ERROR');
+      return;
+    }
     expect(ours.state.issues).toEqual(theirs.state.issues);
     for (const [at, context] of contexts.entries())
       expect(answersOf(ours, flag.name, context), `context ${at}`).toEqual(answersOf(theirs, flag.name, context));
@@ -94,4 +96,11 @@ test.for(['text', 'cbor'])('the hashing %s places ids of any length and type lik
       }
   });
   expect(codes).toContain('CONCLAVE_FLAG_NOT_EVALUATED');
+});
+
+// The engine leaves out brackets here, so that this `cat` gives a boolean. flagd-core then places nobody.
+test('an id that is joined from a comparison is placed as by 0.8.0', async ({ skip }) => {
+  const targeting = { fractional: [{ cat: [{ and: [{ '==': [{ var: ['x', true] }, 0] }] }] }, ['a'], ['b']] };
+  const definition = { state: 'ENABLED', variants: { a: 'a', b: 'b', c: 'c' }, defaultVariant: 'c', targeting };
+  await besideRelease(skip, (compare) => compare({ name: 'f', definition, evaluators: {} }, [{}, { x: 0 }, { x: 1 }]));
 });
