@@ -104,3 +104,15 @@ test('an id that is joined from a comparison is placed as by 0.8.0', async ({ sk
   const definition = { state: 'ENABLED', variants: { a: 'a', b: 'b', c: 'c' }, defaultVariant: 'c', targeting };
   await besideRelease(skip, (compare) => compare({ name: 'f', definition, evaluators: {} }, [{}, { x: 0 }, { x: 1 }]));
 });
+
+test('a rule that asks whether the time is missing answers like 0.8.0', async ({ skip }) => {
+  const missing = { missing: ['$flagd.timestamp'] };
+  const evaluators = { absent: { missing: ['x', '$flagd.timestamp'] } };
+  await besideRelease(skip, async (compare) => {
+    for (const condition of [missing, { cat: ['is ', missing] }, { $ref: 'absent' }]) {
+      const targeting = { if: [condition, 'a', 'b'] };
+      const definition = { state: 'ENABLED', variants: { a: 'a', b: 'b' }, defaultVariant: 'a', targeting };
+      await compare({ name: 'f', definition, evaluators }, [{}, { x: 1 }]);
+    }
+  });
+});

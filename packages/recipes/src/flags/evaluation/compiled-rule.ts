@@ -27,6 +27,8 @@ const iterators: ReadonlySet<string> = new Set(['all', 'every', 'filter', 'map',
 const chains: ReadonlySet<string> = new Set(['pipe', 'try']);
 /** Length from which a list is kept out of the code, which would build it at each evaluation. */
 const longList = 8;
+/** Name of the time for `missing`, whose code for a name with a dot gives other results within a comparison or a text. */
+const undottedTime = '$conclaveTime';
 
 const ofEvaluators = new WeakMap<object, CompiledRule>();
 const setsByList = new WeakMap<readonly unknown[], ReadonlySet<unknown>>();
@@ -46,6 +48,7 @@ export class CompiledRule {
   #isTimed = false;
   /** Set if it may read `$flagd` by a name that is computed, or as part of the whole context. */
   #needsCopy = false;
+  #hasUndottedTime = false;
   /** First fault in the arguments of an operator of flagd. */
   readonly fault: string | undefined;
   readonly compared: readonly Compared[];
@@ -74,10 +77,15 @@ export class CompiledRule {
     const outer = running;
     running = subject;
     try {
-      return this.#run(this.#needsCopy ? { ...context, $flagd: { flagKey: subject.name, timestamp: subject.seconds } } : context);
+      return this.#run(this.#needsCopy ? this.#copyOf(context, subject) : context);
     } finally {
       running = outer;
     }
+  }
+
+  #copyOf(context: FlagContext, { name, seconds }: Subject): object {
+    const copy = { ...context, $flagd: { flagKey: name, timestamp: seconds } };
+    return this.#hasUndottedTime ? Object.assign(copy, { [undottedTime]: seconds }) : copy;
   }
 
   /** Returns a part of the rule for the engine, with calls of prepared functions in place of the operations that have one. */
@@ -141,7 +149,16 @@ export class CompiledRule {
         // The engine checks the types in a comparison differently beside a `var`, so this stays one, of a name that no context has.
         return { var: ['\0', this.#call(first === '$flagd.flagKey' ? () => subjectOf().name : () => subjectOf().seconds)] };
       case 'missing':
-        return this.#noteReads(args, scope);
+        this.#noteReads(args, scope);
+        if (!args.includes('$flagd.timestamp')) return undefined;
+        this.#hasUndottedTime = true;
+        return {
+          missing: this.#preparedArguments(
+            operator,
+            args.map((name) => (name === '$flagd.timestamp' ? undottedTime : name)),
+            scope,
+          ),
+        };
       case 'missing_some':
         return this.#noteReads(Array.isArray(second) ? second : [undefined], scope);
       case 'val':
@@ -188,6 +205,7 @@ export class CompiledRule {
     this.#evaluators.add(evaluator);
     this.#isTimed ||= evaluator.#isTimed;
     this.#needsCopy ||= evaluator.#needsCopy;
+    this.#hasUndottedTime ||= evaluator.#hasUndottedTime;
     const run = evaluator.#run;
     return this.#call((_, context) => run(context), [], run.deterministic);
   }
