@@ -100,3 +100,15 @@ test('a split with a constant part that cannot be computed gives the default val
   await using ours = await flags(client, 'constant');
   expect(ours.details('f', false, { targetingKey: 'ada' })).toMatchObject({ value: false, reason: 'ERROR' });
 });
+
+test.for([2, 8, 200])('a list of %i items that is the only argument stays one argument', async (length) => {
+  await Promise.all(
+    ['cat', 'merge', 'length', '!', '!!'].map(async (operator, at) => {
+      const targeting = { cat: ['is ', { [operator]: [Array(length).fill('')] }] };
+      const definition = { state: 'ENABLED', variants: { a: 'a' }, defaultVariant: 'a', targeting };
+      await store(client, `only-${length}-${at}`, { name: 'f', definition, evaluators: {} });
+      await using ours = await flags(client, `only-${length}-${at}`);
+      expect(ours.details('f', ''), operator).toEqual(answerOf(flagdWith('f', definition), 'f', '', {}));
+    }),
+  );
+});

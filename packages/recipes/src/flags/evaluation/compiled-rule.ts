@@ -187,6 +187,8 @@ export class CompiledRule {
     if (operator === 'eachKey' && isObject(given))
       return Object.fromEntries(Object.entries(given).map(([name, part]) => [name, this.#prepared(part, scope)]));
     if (!Array.isArray(given)) return this.#prepared(given, scope);
+    // The engine would take a list from a call for the list of arguments.
+    if (given.length === 1 && Array.isArray(given[0]) && isConstantList(given[0])) return given;
     const isInner = (at: number): boolean => (at === 1 && iterators.has(operator)) || (at > 0 && chains.has(operator));
     return given.map((part, at) => this.#prepared(part, isInner(at) ? 'item' : scope));
   }
