@@ -142,7 +142,9 @@ function expression(depth: number, isWild: boolean, isInItem: boolean): { readon
   );
   const malformed = fc.oneof(
     call('fractional sem_ver starts_with ends_with in var if and or == < + cat all map missing', fc.oneof(part, list(part, 0, 4))),
-    call('?? ?: not val exists length keys get preserve try throw unknown', fc.oneof(part, list(part))),
+    call('?? ?: not val exists length keys get preserve try unknown', fc.oneof(part, list(part))),
+    // Not null, on which the error handler of flagd-core itself fails, with another message.
+    call('throw', of('text', 7)),
     of({}, { $ref: 'absent' }, { var: 'x', cat: ['a'] }, { var: ['$flagd.timestamp', 0] }),
   );
   const operation = fc.oneof(test, test, others, others, ...(isWild || !isInItem ? [split] : []));

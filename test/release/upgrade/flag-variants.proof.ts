@@ -40,6 +40,9 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
     const clock = vi.spyOn(runtime, 'wall').mockReturnValue(now * 1_000 + 999);
     onTestFinished(() => clock.mockRestore());
   }
+  // 0.8.0 reads this clock for a rule that takes `$flagd` as a whole.
+  const systemClock = vi.spyOn(Date, 'now').mockReturnValue(now * 1_000);
+  onTestFinished(() => systemClock.mockRestore());
   let projects = 0;
   await body(async (flag, contexts) => {
     const project = `random-${projects++}`;

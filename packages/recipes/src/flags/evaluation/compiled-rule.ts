@@ -30,7 +30,10 @@ const longList = 8;
 /** Name of the time for `missing`, whose code for a name with a dot gives other results within a comparison or a text. */
 const undottedTime = '$conclaveTime';
 
-const ofEvaluators = new WeakMap<object, CompiledRule>();
+/** Number of operations up to which a rule has evaluators written out where their neighbours can matter. */
+const writtenOutMax = 200;
+
+const ofEvaluators = { logic: new WeakMap<object, CompiledRule>(), item: new WeakMap<object, CompiledRule>() };
 const setsByList = new WeakMap<readonly unknown[], ReadonlySet<unknown>>();
 /** Flag of the innermost evaluation. A getter of a context can begin another. */
 let running: Subject | undefined;
@@ -53,21 +56,20 @@ export class CompiledRule {
   readonly fault: string | undefined;
   readonly compared: readonly Compared[];
 
-  /** @param rule - result of `Evaluators.resolve` @throws anything, for a rule that cannot be compiled */
-  constructor(rule: unknown) {
+  private constructor(rule: unknown, scope: Scope) {
     this.#root = rule;
-    this.#run = this.#engine.build(this.#prepared(rule, 'logic')) as Built;
+    this.#run = this.#engine.build(this.#prepared(rule, scope)) as Built;
     const evaluators = [...this.#evaluators];
     this.fault = [...this.#operations.map(operationFault), ...evaluators.map(({ fault }) => fault)].find(Boolean);
     this.compared = [...new Set([...comparedIn(this.#operations), ...evaluators.flatMap(({ compared }) => compared)])];
     this.#operations = [];
   }
 
-  /** Compiles the rule of an evaluator only once. */
-  static of(rule: unknown): CompiledRule {
-    if (!isObject(rule) || !isShared(rule)) return new CompiledRule(rule);
-    const compiled = ofEvaluators.get(rule) ?? new CompiledRule(rule);
-    ofEvaluators.set(rule, compiled);
+  /** Compiles a result of `Evaluators.resolve`, and that of an evaluator only once. @throws anything, if it cannot be compiled */
+  static of(rule: unknown, scope: 'logic' | 'item' = 'logic'): CompiledRule {
+    if (!isObject(rule) || !isShared(rule)) return new CompiledRule(rule, scope);
+    const compiled = ofEvaluators[scope].get(rule) ?? new CompiledRule(rule, scope);
+    ofEvaluators[scope].set(rule, compiled);
     return compiled;
   }
 
@@ -97,7 +99,11 @@ export class CompiledRule {
     // `{}` is data, and the engine refuses an object with several operators.
     const [entry, ...more] = isObject(part) ? Object.entries(part) : [];
     if (entry === undefined || more.length > 0) return part;
-    if (part !== this.#root && scope === 'logic' && isShared(part as object)) return this.#callEvaluator(CompiledRule.of(part));
+    if (part !== this.#root && isShared(part as object) && (scope === 'logic' || this.#operations.length > writtenOutMax)) {
+      const evaluator = CompiledRule.of(part, scope === 'item' ? scope : 'logic');
+      // A call would hide the data around an item.
+      if (scope !== 'item' || !evaluator.#needsCopy) return this.#callEvaluator(evaluator);
+    }
     const [operator, given] = entry;
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
     this.#operations.push([operator, args]);

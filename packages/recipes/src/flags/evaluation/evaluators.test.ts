@@ -1,7 +1,7 @@
 import { flags } from '@conclave/recipes';
 import { type Logger, put } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
-import { expect, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import type { StoredKey } from '../../core/key-store.ts';
 import { variantsIn } from '../definition/rule.ts';
 import { FlagLayout } from '../layout.ts';
@@ -105,4 +105,18 @@ test.each([
   const expected = fault && expect.stringContaining(fault);
   expect([shop.details('stored', false).errorMessage, refusal]).toEqual([expected, expected]);
   expect(shop.boolean('stored', false)).toBe(fault === undefined);
+});
+
+test.each([
+  ['a comparison', (rule: object) => rule],
+  ['an iterator', (rule: object) => ({ some: [[0], rule] })],
+])('evaluators that double within %s are not written out for each flag', async (_, around) => {
+  const rules = doubling(17).map(([name, rule], at) => [name, at === 0 ? rule : { '==': Object(rule).and }] as const);
+  const evaluators = [...rules, ['all', around({ $ref: 'e16' })] as const].map(([name, rule]) => stored(`evaluator/${name}`, rule));
+  const compiler = await FlagCompiler.load(new FlagLayout('shop'), quiet);
+  const compile = vi.spyOn(globalThis, 'eval');
+  onTestFinished(() => compile.mockRestore());
+  const set = compiler.read([...evaluators, stored('flag/f', flagOn('all'))]);
+  expect(set.evaluate('f', {}, Date.now).value).toBe(true);
+  expect(compile.mock.calls.join('').length).toBeLessThan(1_000_000);
 });
