@@ -74,10 +74,14 @@ function writeUtf8(text: string, start: number): number {
   let end = start;
   for (let at = 0; at < text.length; at++) {
     const code = text.charCodeAt(at);
+    if (code < 0x80) {
+      cbor[end++] = code;
+      continue;
+    }
     if (code >= 0xd800 && code < 0xe000) return -1;
     if (code >= 0x800) cbor[end++] = 0xe0 | (code >> 12);
-    if (code >= 0x80) cbor[end++] = (code < 0x800 ? 0xc0 : 0x80) | ((code >> 6) & 0x3f);
-    cbor[end++] = code < 0x80 ? code : 0x80 | (code & 0x3f);
+    cbor[end++] = (code < 0x800 ? 0xc0 : 0x80) | ((code >> 6) & 0x3f);
+    cbor[end++] = 0x80 | (code & 0x3f);
   }
   return end;
 }
