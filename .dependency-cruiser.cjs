@@ -128,7 +128,7 @@ module.exports = {
     {
       name: 'applications-load-no-operations',
       severity: 'error',
-      from: { path: '^packages/recipes/src/', pathNot: ['^packages/recipes/src/operations(/|\\.ts$)', tests] },
+      from: { path: '^packages/recipes/src/', pathNot: ['^packages/recipes/src/(operations|internal)(/|\\.ts$)', tests] },
       to: { path: '^packages/recipes/src/operations(/|\\.ts$)' },
     },
     ...['core', 'cluster', 'keys', 'barrier', 'config', 'counter', 'flags', 'queue', 'rate-limit', 'services', 'shards'].map((name) =>

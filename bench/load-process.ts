@@ -1,16 +1,8 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
 import { fileURLToPath } from 'node:url';
-import { H2load } from './h2load.ts';
 import type { SubjectName } from './subjects.ts';
 import type { Load, Order, Outcome } from './workload.ts';
-
-/** Client library, or a load generator for servers: `h2load` for single calls, `watch-streams` for a thousand watchers. */
-type LoadName = SubjectName | 'watch-streams' | 'h2load';
-
-export function startLoad(name: LoadName, address: string): Promise<Load> {
-  return name === 'h2load' ? H2load.start(address) : LoadProcess.start(name, address);
-}
 
 /** Client in a separate process, so that its CPU time can be measured. */
 export class LoadProcess implements Load {
@@ -20,9 +12,9 @@ export class LoadProcess implements Load {
     this.#child = child;
   }
 
-  static async start(subject: Exclude<LoadName, 'h2load'>, address: string, nodeFlags: readonly string[] = []): Promise<LoadProcess> {
+  static async start(subject: SubjectName, address: string): Promise<LoadProcess> {
     // Runs the built packages, as users do, instead of the sources.
-    const execArgv = [...process.execArgv.filter((flag) => !flag.startsWith('--conditions')), ...nodeFlags];
+    const execArgv = process.execArgv.filter((flag) => !flag.startsWith('--conditions'));
     const child = fork(fileURLToPath(new URL('./load.ts', import.meta.url)), [subject, address], { execArgv });
     const [message] = (await once(child, 'message')) as [{ ready?: boolean }];
     if (message.ready !== true) throw new Error(`the process of client ${subject} did not start`);

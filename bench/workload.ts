@@ -6,7 +6,7 @@ export interface Order {
   readonly ms: number;
 }
 
-export const workloadNames = ['put', 'get', 'get-serializable', 'txn', 'watch', 'lock', 'lock-handover', 'lease', 'range'] as const;
+export const workloadNames = ['put', 'get', 'get-serializable', 'txn', 'watch', 'lock', 'lock-handover'] as const;
 
 export type WorkloadName = (typeof workloadNames)[number];
 
@@ -19,7 +19,7 @@ export interface Outcome {
   /** Completed operations. For watches: events delivered. */
   readonly operations: number;
   readonly seconds: number;
-  /** User and system time of the client process, in microseconds; NaN for h2load. */
+  /** User and system time of the client process, in microseconds. */
   readonly cpuUs: number;
   readonly p50Ms: number;
   readonly p99Ms: number;
@@ -64,9 +64,6 @@ function operationOf(subject: Subject, workload: Exclude<WorkloadName, 'watch'>,
       return () => subject.get(key(), true);
     case 'txn':
       return () => subject.txn(key(), value);
-    case 'lease':
-    case 'range':
-      throw new Error(`only h2load supports the workload ${workload}`);
     case 'lock':
       return (worker) => subject.lockPair(`bench-lock-${worker}`);
     case 'lock-handover': {

@@ -87,7 +87,6 @@ const scriptsAfterBuild = {
   conformance: 'scripts/conformance.ts',
   proofs: 'scripts/proofs.ts',
   bench: 'bench/main.ts',
-  profile: 'bench/profile/main.ts',
   compare: 'bench/compare/main.ts',
   screenshots: 'scripts/screenshots.ts',
   // Some of the tests that must find the mutants start the built server.

@@ -17,8 +17,6 @@ export interface Command<Input = never> {
   readonly verbs?: readonly Command[];
   /** Advice for words that are no verbs, but that users try as such. */
   readonly verbHints?: ReadonlyMap<string, string>;
-  /** Set for a verb that an earlier release took for a name. Without further arguments, the word is still taken for a name. */
-  readonly isAlsoName?: boolean;
   /** Kind of the changes that its verbs record, which `conclave changes --kind` then offers. */
   readonly changeKind?: ChangeKind;
   /** Set if the last argument is a program, which must follow `--`. The command then handles the signals itself. */

@@ -29,8 +29,6 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
       'there is no --password, because other users can see arguments: set CONCLAVE_PASSWORD, pass --password-file, or answer the prompt',
     );
   let result: Request | number = 0;
-  /** Verb that turned out to be a name, and the message for the case that nothing has that name. */
-  let named: { readonly verb: Command; readonly doubt: string } | undefined;
 
   function build(command: Command, path: readonly string[]): Parser {
     const parser = new Parser(command.name).enablePositionalOptions().allowExcessArguments().helpCommand(false);
@@ -47,10 +45,7 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
     parser.exitOverride((error) => {
       if (command.runsProgram === true && error.code === 'commander.unknownOption' && !words.includes('--')) throw misuse(dashes);
       if (error.exitCode === 0) throw error;
-      const message = error.message.replace(/^error: /, '').replace(/\n\(Did (.*)\)$/, ': did $1');
-      if (command.isAlsoName !== true || parser.args.some((word) => !word.startsWith('-'))) throw misuse(message);
-      named = { verb: command, doubt: `${message}: ${usageOf(command, path)}` };
-      throw error;
+      throw misuse(error.message.replace(/^error: /, '').replace(/\n\(Did (.*)\)$/, ': did $1'));
     });
     for (const [syntax] of parametersOf(command.arguments)) parser.addArgument(new Argument(syntax));
     for (const [syntax, { isRepeatable }] of parametersOf({ ...commonOptions, ...command.options })) {
@@ -62,12 +57,11 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
     // A script may pass --yes to every change, also to those that never ask.
     if (isChange(command) && command.options?.['-y, --yes'] === undefined) parser.option('-y, --yes');
     // Only the named verbs are built, which keeps the start short.
-    for (const verb of command.verbs ?? [])
-      if (beforeDashes.includes(verb.name) && verb !== named?.verb) parser.addCommand(build(verb, [...path, verb.name]));
+    for (const verb of command.verbs ?? []) if (beforeDashes.includes(verb.name)) parser.addCommand(build(verb, [...path, verb.name]));
     // Lets a mistyped verb be reported before the options that belong to it.
     if (command.run === undefined) parser.allowUnknownOption(words.some((word) => !word.startsWith('-')));
     return parser.action(() => {
-      const doubt = named?.doubt ?? doubtOf(command, parser.args[0], path);
+      const doubt = doubtOf(command, parser.args[0], path);
       assertNoExcess(command, parser, (message) => misuse(doubt ?? message));
       // Without the dashes, options of the program would be taken for ours.
       if (command.runsProgram === true && (!words.includes('--') || words.length - words.indexOf('--') !== parser.args.length))
@@ -80,21 +74,16 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
     });
   }
 
-  function read(): void {
-    const root = build(conclave, ['conclave']);
-    root.option('-V, --version').on('option:version', () => {
-      terminal.print([JSON.parse(readFileSync(new URL('../package.json', import.meta.url), 'utf8')).version]);
-      throw new CommanderError(0, 'version', '');
-    });
-    try {
-      root.parse(words, { from: 'user' });
-    } catch (error) {
-      if (!(error instanceof CommanderError)) throw error;
-    }
+  const root = build(conclave, ['conclave']);
+  root.option('-V, --version').on('option:version', () => {
+    terminal.print([JSON.parse(readFileSync(new URL('../package.json', import.meta.url), 'utf8')).version]);
+    throw new CommanderError(0, 'version', '');
+  });
+  try {
+    root.parse(words, { from: 'user' });
+  } catch (error) {
+    if (!(error instanceof CommanderError)) throw error;
   }
-
-  read();
-  if (named !== undefined) read();
   return result;
 }
 

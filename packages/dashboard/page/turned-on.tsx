@@ -1,4 +1,4 @@
-import type { IntendedFlagChange } from '@conclave/recipes/operations';
+import type { IntendedFlagChange } from '@conclave/recipes/internal';
 import type { VNode } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { call } from './connection.ts';

@@ -1,9 +1,9 @@
 import type { FlagDefinition, RolloutOptions } from '@conclave/recipes';
+import type { IntendedFlagChange } from '@conclave/recipes/internal';
 import type {
   ChangeOptions,
   EffectiveSetting,
   FlagRule,
-  IntendedFlagChange,
   KeyName,
   Operations,
   QueueItemTarget,

@@ -85,7 +85,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
  * @hidden
  * @example
  * ```ts
- * import { type ConnectAs, dashboardWithLogin } from '@conclave/dashboard';
+ * import { type ConnectAs, dashboardWithLogin } from '@conclave/dashboard/internal';
  * import { connect, isConclaveError } from '@conclave/sdk';
  *
  * const connectAs: ConnectAs = (credentials) => connect({ endpoints: '127.0.0.1:2379', credentials });
@@ -115,7 +115,7 @@ function handlerOf<Context>(client: Client, options: DashboardOptions<Context>, 
     logins?.close();
     letDrain?.();
   };
-  const letDrain = client.context?.addWork?.('the dashboard', close);
+  const letDrain = client.context.addWork('the dashboard', close);
 
   const answer = async (request: Request, context: Context): Promise<Response> => {
     const name = routeNameOf(request);

@@ -127,7 +127,7 @@ export const feeds = {
     whole,
   ),
   services: live(({ ops }) => ops.services.watch(), servicesView),
-  service: live(({ ops }, { name }: Named) => ops.services.watch(`${name}`), serviceView),
+  service: live(({ ops }, { name }: Named) => ops.services.watchOne(`${name}`), serviceView),
   configured: live(
     ({ ops }) => ops.config.watch(),
     ({ services, environments, sharedSettings }, window) => ({

@@ -1,8 +1,6 @@
 /** Dashboard for the recipes, the keys and the cluster: a page, and the handler that serves it. */
 
 export type { AccessOptions, DashboardUser } from './access.ts';
-export { type Dashboard, type DashboardOptions, dashboard, dashboardWithLogin } from './dashboard.ts';
-export type { ConnectAs } from './login/account.ts';
+export { type Dashboard, type DashboardOptions, dashboard } from './dashboard.ts';
 export type { NodeListener } from './node-listener.ts';
 export type { StoreColor, StoreLabelOptions } from './store-label.ts';
-export { startWebhook, type WebhookOptions } from './webhook/webhook.ts';

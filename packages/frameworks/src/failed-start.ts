@@ -104,7 +104,7 @@ export class FailedStart {
 function isProgramWaiting({ context, state }: Client): boolean {
   const resources = process.getActiveResourcesInfo();
   const timers = resources.filter((type) => type === 'Timeout').length;
-  if (timers > (context?.pendingTimers ?? timers) || resources.includes('ProcessWrap')) return true;
+  if (timers > context.pendingTimers || resources.includes('ProcessWrap')) return true;
   if (!resources.some((type) => type === 'TCPSocketWrap' || type === 'PipeWrap')) return false;
   // A Unix socket has no port. Only this undocumented function tells the sockets apart; the standard streams have an `fd`.
   const storePorts = state.endpoints.map(({ address }) => /:(\d+)$/.exec(address)?.[1]);

@@ -26,7 +26,7 @@ export interface ShutdownOptions {
 }
 
 /** Options of `register`, for a server whose address is known only once it listens. */
-export interface ServerRegistration extends Omit<RegisterOptions, 'address' | 'drainMs' | 'fixed' | 'signal' | 'deadlineMs'> {
+export interface ServerRegistration extends Omit<RegisterOptions, 'address' | 'drainMs' | 'fixed' | 'signal'> {
   /**
    * Name or IP address under which callers reach this machine. Default: the address on which the server listens. If that is
    * `0.0.0.0` or `::`, an address of the machine, preferably in the network of the store.
@@ -182,7 +182,7 @@ export class LifeCycle {
     let timer: { cancel(): void } | undefined;
     const timeUp = new Promise<void>((resolve) => (timer = runtime.timer(this.#timeoutMs, resolve)));
     // Jobs stop at once. Requests may still take locks, so the wait comes after them.
-    const letDrain = client.context?.addWork?.(`the requests of ${this.#name}`, () => undefined);
+    const letDrain = client.context.addWork(`the requests of ${this.#name}`, () => undefined);
     const streamsEndAt = runtime.monotonic() + this.#streamTimeoutMs;
     let unanswered = this.#servers.length;
     const onAnswered = (): void => {

@@ -30,7 +30,7 @@ const serverOptions = new KnownOptions<RegisterServerOptions>(
     handleSignals: true,
     onClose: true,
   },
-  ['fixed', 'signal', 'deadlineMs'],
+  ['fixed', 'signal'],
 );
 
 /** Options of {@link registerServer}. */

@@ -1,6 +1,7 @@
 /** Makes the tasks of node-cron run once in a fleet. */
 
-import { get, isConclaveError, isRetryable, key, type Namespace, put, retry } from '@conclave/sdk';
+import { get, isConclaveError, isRetryable, key, type Namespace, put } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { assertClient, toName } from './core/arguments.ts';
 import { beforeDrained } from './core/closing.ts';
 import { processOf } from './core/identity.ts';

@@ -45,7 +45,6 @@ export type { NameFilter } from './core/listings/name-filter.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
 export type { CallOptions } from './core/options.ts';
 export type { Death, Loss } from './core/presence/deaths.ts';
-export { typeOfFlag } from './flags/definition/declaration.ts';
 export type {
   FlagDifference,
   FlagImport,
@@ -60,10 +59,8 @@ export type { FlagMismatch } from './flags/report.ts';
 export type { RunOptions } from './jobs/control.ts';
 export type { JobAttempt, JobOrder, JobRequest, JobRun, RunResult } from './jobs/run.ts';
 export type { JobDefinition, WaitingRequest } from './jobs/stored-job.ts';
-export type { AccessChange } from './operations/access/changes.ts';
 export type { Access, AccessOperations, AccessOptions, AccessResult } from './operations/access/operations.ts';
 export type { AccessKind } from './operations/access/role.ts';
-export { scopeOf } from './operations/access/scope.ts';
 export type {
   AppAbsence,
   AppDetails,
@@ -117,8 +114,6 @@ export type { TrialOptions, TrialPlan } from './operations/config/trial-plan.ts'
 export type { TrialState } from './operations/config/trial-runner.ts';
 export type { Absence, Absences, ForgetOptions } from './operations/core/absence.ts';
 export type { ChangeFilter, ChangeOperations } from './operations/core/change-operations.ts';
-export type { LaterChanges } from './operations/core/later-changes.ts';
-export type { NamePrefix } from './operations/core/named-keys.ts';
 export type { StageContext, StagedOutcome, StagedRun, StagedState, StageOptions } from './operations/core/stages.ts';
 export type { CounterChangeOptions, CounterInfo, CounterList, CounterOperations } from './operations/counter/operations.ts';
 export { withoutSecrets } from './operations/display/masking.ts';
@@ -136,7 +131,6 @@ export type {
 } from './operations/flags/operations.ts';
 export type { RolloutPlan } from './operations/flags/rollout-plan.ts';
 export type { RolloutState } from './operations/flags/rollout-runner.ts';
-export type { IntendedFlagChange, TurnedOn } from './operations/flags/turned-on.ts';
 export type { JobInfo, OnceInfo } from './operations/jobs/job-list.ts';
 export type { JobAnswer, JobList, JobOperations, OnceList } from './operations/jobs/operations.ts';
 export type {
@@ -172,7 +166,6 @@ export type {
 export type { RateLimitInfo, RateLimitList, RateLimitOperations } from './operations/rate-limit/operations.ts';
 export type {
   SemaphoreCaller,
-  SemaphoreFilter,
   SemaphoreInfo,
   SemaphoreLimitOptions,
   SemaphoreList,
@@ -188,7 +181,6 @@ export type {
 } from './operations/services/operations.ts';
 export type { InstanceInfo, OverrideInfo, ServiceInfo } from './operations/services/service-list.ts';
 export type {
-  ShardFilter,
   ShardGroupInfo,
   ShardGroupList,
   ShardInfo,
@@ -199,7 +191,7 @@ export type { QueueItemState } from './queue/layout.ts';
 export type { QueueCounts } from './queue/types.ts';
 export type { NoCallsCause, OverrideNote, WhyNoCalls } from './services/records.ts';
 export type { ShardMember } from './shards/layout.ts';
-export type { Contender, HolderRemoved, QueueFilter, RemoveOptions } from './waitlist/queues.ts';
+export type { Contender, HolderRemoved, RemoveOptions } from './waitlist/queues.ts';
 
 export interface OperationsOptions {
   /** Author of the changes that name none. Default: none. */

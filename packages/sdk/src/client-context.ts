@@ -52,7 +52,7 @@ export interface WorkSpan {
 export type StartSpan = ((name: string, attributes: Readonly<Record<string, string | number>>) => WorkSpan) & {
   /**
    * Leaves the active span, for work that outlives it. `run` calls its work outside of any span. Each span of `startSpan` begins a
-   * trace, with a link to the span that was left. Missing up to version 0.4.0.
+   * trace, with a link to the span that was left.
    */
   readonly detach?: () => { readonly run: WorkSpan['run']; readonly startSpan: StartSpan };
 };
@@ -69,48 +69,48 @@ export type StartSpan = ((name: string, attributes: Readonly<Record<string, stri
 export interface ClientContext {
   /** Option `identity` of the client. */
   readonly identity: Identity | false | undefined;
-  /** User name in the option `credentials` of the client. Missing before 0.3.0. */
-  readonly username?: string | undefined;
-  /** Bytes before every key of this namespace; empty for the client itself. Do not change them. Missing in version 0.1.0. */
-  readonly prefix?: Uint8Array;
+  /** User name in the option `credentials` of the client. */
+  readonly username: string | undefined;
+  /** Bytes before every key of this namespace; empty for the client itself. Do not change them. */
+  readonly prefix: Uint8Array;
   /** Option `metrics` of the client. Errors of its methods become warnings. */
   readonly metrics: Metrics | undefined;
-  /** Default timeout of a call, in milliseconds. Missing up to version 0.5.0. */
-  readonly deadlineMs?: number;
+  /** Default timeout of a call, in milliseconds. */
+  readonly deadlineMs: number;
   /** Aborted once the client has closed. */
   readonly closed: AbortSignal;
   /** Starts a span. Undefined unless the client has the middleware `spans`. */
   readonly startSpan: StartSpan | undefined;
   /**
    * Adds work that `client.drain()` waits for, until the returned function is called. `drain` calls `stop` once, and its error lists
-   * `name`. Missing in version 0.1.0.
+   * `name`.
    *
    * @param cancel - for work that only waits for another process. `drain` calls it rather than wait for ever
    * @param hasTimeout - whether that wait ends by itself. `drain` then cancels it only at its own time limit
    */
-  readonly addWork?: (name: string, stop: () => void, cancel?: () => void, hasTimeout?: boolean) => () => void;
+  readonly addWork: (name: string, stop: () => void, cancel?: () => void, hasTimeout?: boolean) => () => void;
   /** Adds a write that `client.drain()` waits for, until the returned function is called. */
   readonly addWrite: (name: string) => () => void;
   /**
    * Whether the client has just returned from an outage, and holds back its watches until its leases are renewed. Reads that can wait
-   * should do so too. Missing before 0.3.0.
+   * should do so too.
    */
-  readonly isRecovering?: boolean;
-  /** Recent answer time of the store in milliseconds, without the stalls of this process. Missing up to 0.3.0. */
-  readonly answerMs?: number;
-  /** Time after which an answer is overdue: a multiple of `answerMs`, from 100 ms to 10 s. Missing up to 0.3.0. */
-  readonly timeoutMs?: number;
-  /** Whether a server has accepted a connection of the client, even if the handshake is still under way. Missing up to 0.4.0. */
-  readonly isAccepted?: boolean;
+  readonly isRecovering: boolean;
+  /** Recent answer time of the store in milliseconds, without the stalls of this process. */
+  readonly answerMs: number;
+  /** Time after which an answer is overdue: a multiple of `answerMs`, from 100 ms to 10 s. */
+  readonly timeoutMs: number;
+  /** Whether a server has accepted a connection of the client, even if the handshake is still under way. */
+  readonly isAccepted: boolean;
   /**
    * Time that the nearest server took to accept a connection in milliseconds, without the stalls of this process. Undefined until one is
-   * ready. Missing up to 0.4.0.
+   * ready.
    */
-  readonly connectMs?: number | undefined;
-  /** Lets watches resume together with the renewals after an outage, until the returned function is called. Missing up to 0.3.0. */
-  readonly watchLock?: () => () => void;
-  /** Number of timers with which all clients keep this process alive. Missing up to 0.3.0. */
-  readonly pendingTimers?: number;
+  readonly connectMs: number | undefined;
+  /** Lets watches resume together with the renewals after an outage, until the returned function is called. */
+  readonly watchLock: () => () => void;
+  /** Number of timers with which all clients keep this process alive. */
+  readonly pendingTimers: number;
   /** Returns the keys of this namespace that the roles of the user may read, or undefined if the client has no user name. */
   readable(options?: RequestOptions): Promise<readonly KeyRange[] | undefined>;
 }

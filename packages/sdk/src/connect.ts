@@ -26,8 +26,6 @@ import { notForgotten } from './forgotten-await.ts';
  */
 export function connect(options: ConnectOptions): Promise<Client>;
 export function connect(url: string | undefined, options?: ConnectOptions): Promise<Client>;
-// Repeats the first overload: calls match the first one that fits, but `Parameters<typeof connect>` and mocks use the last.
-export function connect(options: ConnectOptions): Promise<Client>;
 export function connect(where: string | ConnectOptions | undefined, options?: ConnectOptions): Promise<Client> {
   return notForgotten(dial(where, options));
 }

@@ -14,9 +14,8 @@ export type { SnapshotOptions, SnapshotProgress } from './admin/snapshot.ts';
 export type { Credential, User, UserClient } from './admin/user-client.ts';
 export type { CallAttempt, CallReport, InterceptedCall, Middleware } from './call/middleware.ts';
 export type { RequestOptions } from './call/procedure.ts';
-export { retry } from './call/retry.ts';
 export type { Client, DrainOptions } from './client.ts';
-export type { ClientContext, Identity, StartSpan, WorkSpan } from './client-context.ts';
+export type { Identity } from './client-context.ts';
 export { connect, preload } from './connect.ts';
 export type { ConnectOptions } from './connect-options.ts';
 export type { EndpointStatus } from './connection/balancer.ts';
@@ -35,48 +34,6 @@ export {
   type Outcome,
 } from './errors/conclave-error.ts';
 export { isRetryable } from './errors/is-retryable.ts';
-export {
-  /** @deprecated Meant for Conclave's own packages. */
-  Backoff,
-  /** @deprecated Meant for Conclave's own packages. */
-  checkJson,
-  /** @deprecated Meant for Conclave's own packages. */
-  describeError,
-  /** @deprecated Meant for Conclave's own packages. */
-  FailureStreak,
-  /** @deprecated Meant for Conclave's own packages. */
-  Gate,
-  /** @deprecated Meant for Conclave's own packages. */
-  KnownOptions,
-  /** @deprecated Meant for Conclave's own packages. */
-  LiveValue,
-  /** @deprecated Meant for Conclave's own packages. */
-  metricHeader,
-  /** @deprecated Meant for Conclave's own packages. */
-  metricSample,
-  /** @deprecated Meant for Conclave's own packages. */
-  nearest,
-  /** @deprecated Meant for Conclave's own packages. */
-  Overdue,
-  /** @deprecated Meant for Conclave's own packages. */
-  onAbort,
-  /** @deprecated Meant for Conclave's own packages. */
-  pause,
-  /** @deprecated Meant for Conclave's own packages. */
-  randomId,
-  /** @deprecated Meant for Conclave's own packages. */
-  sharedByCopies,
-  /** @deprecated Meant for Conclave's own packages. */
-  sleep,
-  /** @deprecated Meant for Conclave's own packages. */
-  waitUntil,
-  /** @deprecated Meant for Conclave's own packages. */
-  warnIfStuck,
-  /** @deprecated Meant for Conclave's own packages. */
-  withCaller,
-  /** @deprecated Meant for Conclave's own packages. */
-  within,
-} from './internal.ts';
 export {
   type Attribute,
   type Comparison,
@@ -122,8 +79,7 @@ export type { Namespace } from './namespace.ts';
 export type { Policy } from './policy/policy-call.ts';
 export { type PolicyView, withPolicy } from './policy/policy-view.ts';
 export type { BodyResult, Eventual, TypedBody } from './rx/body.ts';
-export type { Feed, FeedHost, FeedSink, FeedSource } from './rx/feed.ts';
-export type { LiveValueRules } from './rx/live-value.ts';
+export type { Feed } from './rx/feed.ts';
 export type { Watch } from './rx/watch.ts';
 export type { Establish, Establishing, HeldFunction } from './session/held-function.ts';
 export type { HeldKey, HoldOptions } from './session/held-key.ts';

@@ -15,12 +15,15 @@ export {
   within,
 } from '@conclave/wire';
 export { decodeText, isLoopback, textEncodingOf, withoutPasswords } from '@conclave/wire/internal/text';
+export { retry } from './call/retry.ts';
 export { connectOptions } from './call-options.ts';
+export type { ClientContext, StartSpan, WorkSpan } from './client-context.ts';
 export { withCaller } from './errors/with-caller.ts';
 export { KnownOptions } from './known-options.ts';
 export { PolicyView } from './policy/policy-view.ts';
 export { notGenerator, resultOf, verdictOf } from './rx/body.ts';
-export { LiveValue } from './rx/live-value.ts';
+export type { FeedHost, FeedSink, FeedSource } from './rx/feed.ts';
+export { LiveValue, type LiveValueRules } from './rx/live-value.ts';
 export { checkJson } from './space/json-loss.ts';
 export { onAbort } from './timing/abort.ts';
 export { Backoff } from './timing/backoff.ts';

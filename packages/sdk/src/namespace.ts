@@ -40,11 +40,11 @@ export interface Namespace {
   /** Grants and lists leases. */
   readonly lease: LeaseClient;
   /**
-   * Options and permissions of the client, for libraries that are built on it. Missing in clients of version 0.1.0.
+   * Options and permissions of the client, for libraries that are built on it.
    *
    * @hidden
    */
-  readonly context?: ClientContext;
+  readonly context: ClientContext;
 
   /**
    * Writes one key. With `ttlSeconds`, it expires. Each write replaces the time of the key, and one without a TTL or a lease removes it.

@@ -128,7 +128,7 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
       const ops = operations(client);
       const found = (await ops.locks.list()).locks.find(({ name }) => name === mine);
       expect(found).toMatchObject({ holder: { process: null, key: holder.output.trim() }, waiters: [{ process: { pid: process.pid } }] });
-      expect((await ops.leaders.list({ prefixes: [`${mine}-`] })).elections).toMatchObject([{ leader: { value: 'go-1' } }]);
+      expect((await ops.leaders.list({ prefix: [`${mine}-`] })).elections).toMatchObject([{ leader: { value: 'go-1' } }]);
       await ops.locks.release(mine, { token: found?.holder?.token ?? '' });
       await (await within('the lock', waiting)).release();
     });

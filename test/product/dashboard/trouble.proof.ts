@@ -2,7 +2,7 @@
 import { rmSync } from 'node:fs';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { startWebhook } from '@conclave/dashboard';
+import { startWebhook } from '@conclave/dashboard/internal';
 import { campaign, config, lock, once, register, rollout, schedule } from '@conclave/recipes';
 import { barrier, counter, ids, latch, queue, rateLimit, semaphore, shards } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';

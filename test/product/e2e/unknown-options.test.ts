@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { join } from 'node:path';
-import { startWebhook } from '@conclave/dashboard';
+import { startWebhook } from '@conclave/dashboard/internal';
 import { registerServer } from '@conclave/frameworks';
 import conclavePlugin from '@conclave/frameworks/fastify';
 import { ConclaveModule, Locked } from '@conclave/frameworks/nestjs';

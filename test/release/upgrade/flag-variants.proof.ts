@@ -49,8 +49,13 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
     theirWarnings.length = 0;
     ourWarnings.length = 0;
     await store(client, project, flag);
-    await using theirs = await earlier.flags(old, project);
     await using ours = await flags(client, project);
+    await using theirs = await earlier.flags(old, project).catch(() => undefined);
+    // 0.8.0 does not start if the engine throws undefined while it compiles a rule.
+    if (theirs === undefined) {
+      expect(ours.details(flag.name, false).errorCode).toBe('PARSE_ERROR');
+      return;
+    }
     try {
       theirs.boolean(flag.name, false);
     } catch {

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { json } from 'node:stream/consumers';
-import { startWebhook } from '@conclave/dashboard';
+import { startWebhook } from '@conclave/dashboard/internal';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';

@@ -116,7 +116,6 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
 const get: typeof why = {
   ...why,
   name: 'get',
-  isAlsoName: true,
   summary: 'Another name of "conclave config why"',
   examples: [['Which value does this setting have?', 'conclave config get cart http.timeoutMs']],
 };
@@ -168,7 +167,6 @@ const unset: Command<Edit> = {
 
 const promote: Command<Layer> = {
   name: 'promote',
-  isAlsoName: true,
   summary: 'Skip the remaining stages of a trial, and write its values for all processes',
   examples: [['The trial looks good, and I cannot wait', 'conclave config promote cart']],
   arguments: serviceArgument,
@@ -191,7 +189,6 @@ const promote: Command<Layer> = {
 
 const abort: Command<Layer> = {
   name: 'abort',
-  isAlsoName: true,
   summary: 'End a trial, so that its processes roll back to the old values',
   examples: [['End the trial that a pipeline runs', "conclave config abort cart --reason 'orders are slow'"]],
   arguments: serviceArgument,
@@ -284,7 +281,6 @@ const undo: Command<Layer & { revision?: string }> = {
 
 const importFile: Command<Layer & ImportInput & StageInput> = {
   name: 'import',
-  isAlsoName: true,
   summary: 'Write the settings of a YAML or JSON file to a layer, as one change',
   details: [
     'It checks the file against the schema of the service, shows the old and new values, and asks. "conclave config undo" takes the whole import back.',
@@ -318,7 +314,6 @@ const importFile: Command<Layer & ImportInput & StageInput> = {
 
 const exportFile: Command<Layer & { output?: string }> = {
   name: 'export',
-  isAlsoName: true,
   summary: 'Print the settings of one layer as YAML or JSON, without secrets',
   details: ['It prints YAML, or JSON with --json. A file gets JSON if its name ends in .json.'],
   examples: [['Put the settings into git', 'conclave config export cart --output cart.yaml']],

@@ -107,7 +107,7 @@ async function warningsOf(
   stored: readonly FlagInfo[],
   { wait, isDryRun }: { readonly wait: boolean | undefined; readonly isDryRun: boolean },
 ): Promise<string[]> {
-  const { typeOfFlag } = await import('@conclave/recipes/operations');
+  const { typeOfFlag } = await import('@conclave/recipes/internal');
   const changes = new Map(differences.filter(({ kind, action }) => kind === 'flag' && action !== 'kill').map((one) => [one.name, one]));
   const remedy = 'check that the code expects that, or it gets its default';
   const ofChanges = stored.flatMap(({ name, declaredBy }) => {

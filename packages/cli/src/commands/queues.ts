@@ -30,7 +30,6 @@ const idOption = { '--id <id>': { help: 'Take only the dead letter with this id'
 
 const items: Command<{ name: string; state: QueueItemState; limit: number; after?: string }> = {
   name: 'items',
-  isAlsoName: true,
   summary: 'List the waiting items of a queue, or those in another state',
   examples: [
     ['What comes next?', 'conclave queues items mails'],
@@ -59,7 +58,6 @@ const items: Command<{ name: string; state: QueueItemState; limit: number; after
 
 const pause: Command<{ name: string }> = {
   name: 'pause',
-  isAlsoName: true,
   summary: 'Keep the consumers of a queue from taking items',
   details: ['Running items finish, and producers can still add items. The command names the consumers that are too old to obey.'],
   examples: [['Hold the mails back', "conclave queues pause mails --reason 'the mail server is moving'"]],
@@ -77,7 +75,6 @@ const pause: Command<{ name: string }> = {
 
 const resume: Command<{ name: string }> = {
   name: 'resume',
-  isAlsoName: true,
   summary: 'End the pause of a queue',
   examples: [['Send the mails again', 'conclave queues resume mails']],
   arguments: nameArgument,
@@ -93,7 +90,6 @@ const resume: Command<{ name: string }> = {
 
 const run: Command<Item> = {
   name: 'run',
-  isAlsoName: true,
   summary: 'Move a waiting or delayed item to the front of its queue',
   details: ['Only items that already wait with the priority 9 stay ahead of it. It still needs a free consumer.'],
   examples: [['Send a reminder now', 'conclave queues run mails reminder-42']],
@@ -114,7 +110,6 @@ const run: Command<Item> = {
 
 const remove: Command<Item> = {
   name: 'remove',
-  isAlsoName: true,
   summary: 'Delete one waiting, delayed or dead item of a queue',
   details: ['A running item is refused. This cannot be undone.'],
   examples: [['Drop a mail that must not go out', "conclave queues remove mails reminder-42 --reason 'the order was cancelled'"]],

@@ -1,4 +1,4 @@
-import type { AccessChange } from '@conclave/recipes/operations';
+import type { AccessChange } from '@conclave/recipes/internal';
 import type { ConclaveError, Permission, PermissionType, RequestOptions, Target } from '@conclave/sdk';
 import { showPolled } from '../cluster/waiting.ts';
 import { type Command, confirmOptions, dryRunOption, reasonOption, watchOption } from '../command.ts';
@@ -219,7 +219,7 @@ async function targetOf({ key, prefix: isPrefix = false, to }: KeysInput, cli: C
 }
 
 async function shown({ type, target }: Permission): Promise<ShownPermission> {
-  const { scopeOf } = await import('@conclave/recipes/operations');
+  const { scopeOf } = await import('@conclave/recipes/internal');
   const { scope, start, end } = scopeOf(target);
   return { type, scope, key: textOf(start), end: scope === 'range' && end !== undefined ? textOf(end) : null };
 }

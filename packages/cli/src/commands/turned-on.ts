@@ -1,4 +1,4 @@
-import type { IntendedFlagChange } from '@conclave/recipes/operations';
+import type { IntendedFlagChange } from '@conclave/recipes/internal';
 import type { Context } from '../context.ts';
 
 /**

@@ -1,4 +1,4 @@
-import type { ConnectAs } from '@conclave/dashboard';
+import type { ConnectAs } from '@conclave/dashboard/internal';
 import { connect, type Logger } from '@conclave/sdk';
 import { connectionOf } from '../connection.ts';
 import type { Context } from '../context.ts';

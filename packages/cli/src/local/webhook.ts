@@ -1,4 +1,4 @@
-import { startWebhook } from '@conclave/dashboard';
+import { startWebhook } from '@conclave/dashboard/internal';
 import { type Client, isConclaveError } from '@conclave/sdk';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';

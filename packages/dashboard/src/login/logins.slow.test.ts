@@ -1,4 +1,5 @@
-import { type DashboardOptions, dashboardWithLogin } from '@conclave/dashboard';
+import type { DashboardOptions } from '@conclave/dashboard';
+import { dashboardWithLogin } from '@conclave/dashboard/internal';
 import { rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, type ConnectOptions, connect, prefix } from '@conclave/sdk';

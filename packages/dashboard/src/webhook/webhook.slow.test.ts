@@ -1,4 +1,4 @@
-import { startWebhook } from '@conclave/dashboard';
+import { startWebhook } from '@conclave/dashboard/internal';
 import { register } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { ConclaveError } from '@conclave/sdk';

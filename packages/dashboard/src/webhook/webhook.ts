@@ -41,7 +41,7 @@ const findingsMax = 200;
  * import { once } from 'node:events';
  * import { createServer } from 'node:http';
  * import type { AddressInfo } from 'node:net';
- * import { startWebhook } from '@conclave/dashboard';
+ * import { startWebhook } from '@conclave/dashboard/internal';
  *
  * const chat = createServer((_, response) => response.end()).listen(0, '127.0.0.1');
  * await once(chat, 'listening');

@@ -10,11 +10,10 @@ import {
   prefix,
   put,
   type RequestOptions,
-  retry,
   txn,
   type View,
 } from '@conclave/sdk';
-import { onAbort, withCaller } from '@conclave/sdk/internal';
+import { onAbort, retry, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { beforeClose, quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError, wrapWithOutcome } from '../core/errors.ts';

@@ -10,10 +10,9 @@ import {
   prefix,
   put,
   type RequestOptions,
-  retry,
   type View,
 } from '@conclave/sdk';
-import { LiveValue, onAbort } from '@conclave/sdk/internal';
+import { LiveValue, onAbort, retry } from '@conclave/sdk/internal';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';

@@ -181,7 +181,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
     ...local,
     secret: (options.secret ?? []).map(namesOf),
   });
-  const onRejected = (count: number): void => context?.metrics?.settingsRejected?.(service, count);
+  const onRejected = (count: number): void => context.metrics?.settingsRejected?.(service, count);
   const isAtomic = options.atomic !== false;
   const active = new ActiveSettings({ service, layout, validator, runtime, onRejected, isAtomic });
   const verdicts = new Verdicts();

@@ -1,26 +1,22 @@
 /** Ties single calls and held locks to the end of their client. A recipe that keeps running uses a `Lifetime` instead. */
 
-import { isConclaveError, type LeaseClient, type Namespace } from '@conclave/sdk';
+import { isConclaveError, type Namespace } from '@conclave/sdk';
 
 /**
  * Registers `release` to be called when the client is about to close. The client then waits until the function returned here is
  * called.
- *
- * A program can contain two versions of the SDK. A client from before version 0.1.0 lacks this feature: it closes at once, and
- * its locks are freed when their leases expire.
  */
 export function beforeClose(client: Namespace, release: () => void): () => void {
-  const lease: { beforeClose?: LeaseClient['beforeClose'] } = client.lease;
-  return lease.beforeClose?.(release) ?? nothing;
+  return client.lease.beforeClose(release);
 }
 
 /**
- * Makes `client.drain()` call `stop`, and wait until the function returned here is called. A client of version 0.1.0 cannot drain.
+ * Makes `client.drain()` call `stop`, and wait until the function returned here is called.
  *
  * @param name - for the error of a drain that takes too long, such as `the job "report"`
  */
 export function beforeDrained(client: Namespace, name: string, stop: () => void = nothing): () => void {
-  return client.context?.addWork?.(name, stop) ?? nothing;
+  return client.context.addWork(name, stop);
 }
 
 /** Same as {@link beforeDrained}, for a call that waits for another process. The drain calls `cancel` rather than wait for ever. */
@@ -29,12 +25,12 @@ export function waitBeforeDrained(
   name: string,
   { cancel, hasTimeout }: { readonly cancel: () => void; readonly hasTimeout: boolean },
 ): () => void {
-  return client.context?.addWork?.(name, nothing, cancel, hasTimeout) ?? nothing;
+  return client.context.addWork(name, nothing, cancel, hasTimeout);
 }
 
 /** Makes `client.drain()` wait for a write, which its caller may not await. */
 export function writtenBeforeDrained<T>(client: Namespace, name: string, write: Promise<T>): Promise<T> {
-  return write.finally(client.context?.addWrite(name));
+  return write.finally(client.context.addWrite(name));
 }
 
 function nothing(): void {}

@@ -4,7 +4,7 @@ import type { Comparison, Namespace } from '@conclave/sdk';
 export function toGuard(client: Namespace, condition: Comparison): Comparison {
   if (condition.isAbsolute === true) return condition;
   const { target, result, operand, and } = condition;
-  const start = client.context?.prefix ?? new Uint8Array();
+  const start = client.context.prefix;
   const full = start.length === 0 ? target : Buffer.concat([start, Buffer.from(target as string)]);
   return { target: full, result, operand, isAbsolute: true, and: and?.map((one) => toGuard(client, one)) };
 }

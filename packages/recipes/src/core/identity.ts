@@ -21,13 +21,13 @@ let host: string | undefined;
 
 /** Returns the process as the client names it, or undefined if its option `identity` is false. */
 export function processOf(client: Namespace): ProcessInfo | undefined {
-  const identity = client.context?.identity;
+  const identity = client.context.identity;
   if (identity === false) return undefined;
   host ??= hostname();
   const { env, argv, pid } = process;
   const application = identity?.application ?? (env['OTEL_SERVICE_NAME'] || env['npm_package_name'] || basename(argv[1] ?? 'node'));
   const info = { application: application.slice(0, nameCharactersMax), host: identity?.host ?? host, pid: identity?.pid ?? pid };
-  return withDetails(info, versionOf(identity), client.context?.username);
+  return withDetails(info, versionOf(identity), client.context.username);
 }
 
 function versionOf(identity: Identity | undefined): string | undefined {

@@ -11,10 +11,10 @@ import {
   type Operation,
   put,
   type RequestOptions,
-  retry,
   type Target,
   txn,
 } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { wrapWithOutcome } from './errors.ts';
 
 export type StoredKey = Pick<KeyValue, 'key' | 'value' | 'modRevision'>;

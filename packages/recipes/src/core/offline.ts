@@ -17,7 +17,7 @@ export async function offlineClient(): Promise<Namespace> {
 
 /** Returns the signal that aborts once a client has closed. An offline client has none, because it is closed from its start. */
 export function closedSignalOf(client: Namespace): AbortSignal | undefined {
-  return offlineClients.has(client) ? undefined : client.context?.closed;
+  return offlineClients.has(client) ? undefined : client.context.closed;
 }
 
 /** Returns a lease that is not in a store and is always held. */

@@ -1,7 +1,7 @@
 import type { Namespace } from '@conclave/sdk';
 
 /** Source of spans: the context of a client, or the result of {@link detachedSpans}. */
-export type Spans = Pick<NonNullable<Namespace['context']>, 'startSpan'>;
+export type Spans = Pick<Namespace['context'], 'startSpan'>;
 
 export interface DetachedSpans extends Spans {
   /** Calls `work` outside of any span. */
@@ -10,7 +10,7 @@ export interface DetachedSpans extends Spans {
 
 /** Returns the spans of a recipe that outlives the active span. Each begins a trace, with a link to that span. */
 export function detachedSpans(client: Namespace): DetachedSpans {
-  const startSpan = client.context?.startSpan;
+  const startSpan = client.context.startSpan;
   return startSpan?.detach?.() ?? { startSpan, run: (work) => work() };
 }
 

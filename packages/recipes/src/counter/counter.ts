@@ -1,5 +1,5 @@
-import { type Feed, isConclaveError, type Namespace, retry } from '@conclave/sdk';
-import { LiveValue, withCaller } from '@conclave/sdk/internal';
+import { type Feed, isConclaveError, type Namespace } from '@conclave/sdk';
+import { LiveValue, retry, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { writtenBeforeDrained } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';

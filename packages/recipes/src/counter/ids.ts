@@ -1,5 +1,5 @@
-import { ConclaveError, isRetryable, type Namespace, retry } from '@conclave/sdk';
-import { waitUntil, withCaller } from '@conclave/sdk/internal';
+import { ConclaveError, isRetryable, type Namespace } from '@conclave/sdk';
+import { retry, waitUntil, withCaller } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';

@@ -1,6 +1,7 @@
 /** Names the processes of candidates in keys beside the election, because the value of a candidate belongs to the program. */
 
-import { type KeyValue, type Lease, type Namespace, retry } from '@conclave/sdk';
+import type { KeyValue, Lease, Namespace } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
 import { parseRecord } from '../core/listings/listing.ts';

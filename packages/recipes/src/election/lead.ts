@@ -1,6 +1,6 @@
 import { once } from 'node:events';
-import { type Eventual, isConclaveError, isRetryable, type Lease, type Namespace, retry } from '@conclave/sdk';
-import { onAbort, pause, resultOf } from '@conclave/sdk/internal';
+import { type Eventual, isConclaveError, isRetryable, type Lease, type Namespace } from '@conclave/sdk';
+import { onAbort, pause, resultOf, retry } from '@conclave/sdk/internal';
 import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
@@ -73,7 +73,7 @@ export async function lead(
   const { options: all, body } = optionsAndBody<LeadOptions, LeadBody>(leadOptions, given);
   if (body === undefined) throw invalidArgument('lead needs a function to run while this process leads');
   const { health: check, onError: handler, ...options } = all;
-  const onError = handler && (async (error: unknown) => void (await resultOf(await handler(error), () => [client?.context?.closed])));
+  const onError = handler && (async (error: unknown) => void (await resultOf(await handler(error), () => [client?.context.closed])));
   const healthSettings = check === undefined ? undefined : toLeadHealth(check);
   const { signal: outer } = options;
   if (options.fixed) {

@@ -77,7 +77,7 @@ export async function writeReport({ client, project, declaration, signal, isRepe
   // The defaults have their own field, because older releases drop a report whose `flags` they do not understand.
   const report = { flags, defaults: booleans.length === 0 ? undefined : Object.fromEntries(booleans) };
   const text = JSON.stringify(report);
-  const identity = client.context?.identity || undefined;
+  const identity = client.context.identity || undefined;
   const mayBeShared = identity?.application === undefined || scriptName.test(application);
   for (let failures = 1; !signal.aborted; failures++) {
     try {

@@ -54,7 +54,7 @@ export async function callBody<Result>(call: BodyCall, body: (held: Lock) => Res
     if (outcome.result !== 'succeeded') throw outcome.failure === undefined ? signal.reason : outcome.failure.err;
   }).catch(() => undefined);
   attempt.end(recipeError('lock-released', `the run of the job "${name}" has ended`));
-  client.context?.metrics?.jobRan?.(name, outcome.result, attempt.elapsedMs / 1_000);
+  client.context.metrics?.jobRan?.(name, outcome.result, attempt.elapsedMs / 1_000);
   return outcome;
 }
 

@@ -1,5 +1,5 @@
-import { isConclaveError, isRetryable, prefix, type RequestOptions, retry, type WatchEvent } from '@conclave/sdk';
-import { describeError, type LiveValue } from '@conclave/sdk/internal';
+import { isConclaveError, isRetryable, prefix, type RequestOptions, type WatchEvent } from '@conclave/sdk';
+import { describeError, type LiveValue, retry } from '@conclave/sdk/internal';
 import type { ChangeOptions } from '../core/operator.ts';
 import { LeasedPresence } from '../core/presence/leased-presence.ts';
 import { presenceKeysOf } from '../core/presence/presence.ts';
@@ -156,7 +156,7 @@ export class FleetRunner implements Runner {
       if (!lifetime.isClosing && !isRetryable(error, 'no-space')) throw error;
     }
     if (lifetime.isClosing) return;
-    if (!this.state.value.isOverdue) client.context?.metrics?.jobOverdue?.(name, false);
+    if (!this.state.value.isOverdue) client.context.metrics?.jobOverdue?.(name, false);
     this.#checkLater();
     this.#updateState();
     if (!this.#isOpen) void this.#refresh();
@@ -428,7 +428,7 @@ export class FleetRunner implements Runner {
     let reads = 0;
     const read = async (isLast: boolean): Promise<void> => {
       // The client holds back its watches after an outage. A read by every process would compete with the fleet's lease renewals.
-      if (context?.isRecovering === true) {
+      if (context.isRecovering) {
         wait.cancel = readLater(false);
         return;
       }
@@ -538,7 +538,7 @@ export class FleetRunner implements Runner {
     this.#cancelOverdue?.();
     if (!isOverdue && expected !== undefined)
       this.#cancelOverdue = atWallTime(client.runtime, expected + overdueMs, () => void this.#checkOverdue(), { background: true });
-    if (isOverdue !== this.state.value.isOverdue) client.context?.metrics?.jobOverdue?.(name, isOverdue);
+    if (isOverdue !== this.state.value.isOverdue) client.context.metrics?.jobOverdue?.(name, isOverdue);
     const runs = runsOf(stored);
     // Only the latest run was read. While it has no result, `isFailing` keeps its value.
     const hasResult = runs[0] === undefined || runs[0].endedAt !== null || runs[0].failures > 0;
@@ -575,7 +575,7 @@ export class FleetRunner implements Runner {
     this.#endWait();
     this.#cancelOverdue?.();
     this.#unwatch();
-    this.#job.client.context?.metrics?.jobOverdue?.(this.#job.name, false);
+    this.#job.client.context.metrics?.jobOverdue?.(this.#job.name, false);
     this.state.update({ isSynced: false, isOverdue: false });
   }
 }

@@ -98,7 +98,7 @@ export class JobAffinity {
   }
 
   get isStoreBusy(): boolean {
-    return (this.#job.client.context?.answerMs ?? 0) >= busyMs;
+    return this.#job.client.context.answerMs >= busyMs;
   }
 
   /** Number of jobs for which this client became the first process before this job, and still is; or `farRank`. */
@@ -133,7 +133,7 @@ export class JobAffinity {
   /** Returns whether this process can make so many requests in turn, and run the body, before the next run is due. */
   #hasTimeFor(answers: number): boolean {
     const gapMs = this.#gapMs();
-    return answers * (this.#job.client.context?.answerMs ?? 0) <= Math.max(gapMs - this.#runMs, requestsPart * gapMs);
+    return answers * this.#job.client.context.answerMs <= Math.max(gapMs - this.#runMs, requestsPart * gapMs);
   }
 
   /** Notes that this process has begun a run. */
@@ -161,7 +161,7 @@ export class JobAffinity {
 
   /** Returns a random time to wait on a busy store. The first process to end its wait has time to take the lock before most others. */
   longWaitMs(): number {
-    return (this.#job.client.context?.timeoutMs ?? 0) * this.#jitter();
+    return this.#job.client.context.timeoutMs * this.#jitter();
   }
 
   /** Tells the others that the job is vacant, if this is its first process. */

@@ -77,14 +77,6 @@ export function schedule(
   body: ScheduleBody,
   options?: ScheduleOptions,
 ): Promise<Schedule>;
-// Repeats an overload without intervals, because `Parameters<typeof schedule>` and mocks use the last one.
-export function schedule(
-  client: Namespace | undefined,
-  name: string,
-  pattern: string | Date,
-  body: ScheduleBody,
-  options?: ScheduleOptions,
-): Promise<Schedule>;
 export function schedule(
   client: Namespace | undefined,
   name: string,
@@ -130,13 +122,13 @@ async function open(
 }
 
 function isOpen({ client, name }: LocalJob): boolean {
-  return openRecords.get(client.context?.closed ?? client)?.has(fullName(client, keysOf(name).record)) === true;
+  return openRecords.get(client.context.closed)?.has(fullName(client, keysOf(name).record)) === true;
 }
 
 /** Reserves the name in the client until the job begins to close. Of two bodies with one name, only one would run. */
 function claimName({ client, name, lifetime }: LocalJob): void {
   const record = fullName(client, keysOf(name).record);
-  const owner = client.context?.closed ?? client;
+  const owner = client.context.closed;
   const records = openRecords.get(owner) ?? new Set();
   if (records.has(record))
     throw invalidArgument(

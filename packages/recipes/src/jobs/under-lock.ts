@@ -1,4 +1,5 @@
-import { type Namespace, type Operation, type RequestOptions, retry } from '@conclave/sdk';
+import type { Namespace, Operation, RequestOptions } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { recipeError } from '../core/errors.ts';
 import type { Lock } from '../lock/lock.ts';
 

@@ -1,5 +1,5 @@
-import { isConclaveError, type RequestOptions, retry } from '@conclave/sdk';
-import { onAbort, waitUntil } from '@conclave/sdk/internal';
+import { isConclaveError, type RequestOptions } from '@conclave/sdk';
+import { onAbort, retry, waitUntil } from '@conclave/sdk/internal';
 import { later } from '../core/time.ts';
 import type { Lock } from '../lock/lock.ts';
 import type { JobStore, Reading, RunWrite } from './job-store.ts';

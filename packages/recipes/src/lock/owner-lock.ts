@@ -1,5 +1,5 @@
-import { type Comparison, isConclaveError, type RequestOptions, retry } from '@conclave/sdk';
-import { withCaller, within } from '@conclave/sdk/internal';
+import { type Comparison, isConclaveError, type RequestOptions } from '@conclave/sdk';
+import { retry, withCaller, within } from '@conclave/sdk/internal';
 import { writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument, wrapWithOutcome } from '../core/errors.ts';
 import { toGuard } from '../core/guard.ts';

@@ -1,5 +1,6 @@
 import type { BodyResult, TypedBody } from '@conclave/sdk';
-import { type Namespace, put, range, retry } from '@conclave/sdk';
+import { type Namespace, put, range } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { type BodyArguments, optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';

@@ -13,13 +13,12 @@ import {
   prefix,
   put,
   range,
-  retry,
   type Target,
   txn,
   type WatchEvent,
   type WatchOptions,
 } from '@conclave/sdk';
-import { Overdue, onAbort, pause, sharedByCopies, waitUntil } from '@conclave/sdk/internal';
+import { Overdue, onAbort, pause, retry, sharedByCopies, waitUntil } from '@conclave/sdk/internal';
 import { recipeError } from '../core/errors.ts';
 import { toGuard } from '../core/guard.ts';
 import { processOf } from '../core/identity.ts';

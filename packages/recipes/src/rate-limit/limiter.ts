@@ -1,5 +1,5 @@
-import { type ConclaveError, isConclaveError, isRetryable, type Namespace, retry } from '@conclave/sdk';
-import { LiveValue, waitUntil } from '@conclave/sdk/internal';
+import { type ConclaveError, isConclaveError, isRetryable, type Namespace } from '@conclave/sdk';
+import { LiveValue, retry, waitUntil } from '@conclave/sdk/internal';
 import type { StartOptions } from '../core/arguments.ts';
 import { recipeError } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';

@@ -27,8 +27,6 @@ export interface DiscoverOptions extends BalanceOptions, StartOptions {
   readonly layout?: ServiceLayout | undefined;
   /** Instances for tests. The store and the cache are then not used, and the client may be `undefined`. Default: none. */
   readonly fixed?: readonly FixedInstance[] | undefined;
-  /** @deprecated Use `timeoutMs`. */
-  readonly deadlineMs?: number | undefined;
 }
 
 const discoverTable = new OptionTable<DiscoverOptions>('discover', {
@@ -42,7 +40,6 @@ const discoverTable = new OptionTable<DiscoverOptions>('discover', {
   select: aSelector,
   canary: aCanary,
   ...startRules,
-  deadlineMs: shared.deadlineMs,
 });
 
 /**

@@ -40,8 +40,6 @@ export interface RegisterOptions extends InstanceValues {
   readonly lazy?: boolean | undefined;
   /** Maximum time to wait until the entry is written, in milliseconds. Default: the `deadlineMs` of the client. */
   readonly timeoutMs?: number | undefined;
-  /** @deprecated Use `timeoutMs`. */
-  readonly deadlineMs?: number | undefined;
   /** Cancels the start. Later it makes the instance drain and leave, as {@link Registration.close} does, unless it has timed out. */
   readonly signal?: AbortSignal | undefined;
 }
@@ -58,7 +56,6 @@ const registerTable = new OptionTable<RegisterOptions>('register', {
   ),
   fixed: anything,
   ...startRules,
-  deadlineMs: shared.deadlineMs,
 });
 
 const drainMsDefault = 1_000;

@@ -247,13 +247,13 @@ onEveryTarget('services', (target) => {
     await using lazy = await discover(late, `${mine}-lazy`, { lazy: true });
     expect(() => lazy.pick()).toThrow('the store has not been reachable yet');
     const tooLate = { code: 'deadline-exceeded', message: expect.stringContaining(`the instances of ${mine} could not be read`) };
-    await expect(discover(late, mine, { deadlineMs: 200 })).rejects.toMatchObject(tooLate);
+    await expect(discover(late, mine, { timeoutMs: 200 })).rejects.toMatchObject(tooLate);
     const controller = new AbortController();
     const given = register(late, mine, { address: 'd:1', signal: controller.signal });
     controller.abort();
     await expect(given).rejects.toMatchObject({ code: 'cancelled' });
     await expect(register(late, mine, { address: 'd:1', signal: controller.signal })).rejects.toMatchObject({ code: 'cancelled' });
-    await expect(register(late, mine, { address: 'c:1', deadlineMs: 200 })).rejects.toMatchObject({ code: 'deadline-exceeded' });
+    await expect(register(late, mine, { address: 'c:1', timeoutMs: 200 })).rejects.toMatchObject({ code: 'deadline-exceeded' });
     // A damaged cache is ignored.
     writeFileSync(join(dir, 'broken.json'), '{"service":');
     await using broken = await discover(late, mine, { cache: join(dir, 'broken.json'), lazy: true });

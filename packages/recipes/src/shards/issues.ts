@@ -1,4 +1,5 @@
-import { isConclaveError, isRetryable, type Namespace, type RequestOptions, retry } from '@conclave/sdk';
+import { isConclaveError, isRetryable, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 
 /** Reason why a member does not work as intended. */
 export interface ShardIssue {

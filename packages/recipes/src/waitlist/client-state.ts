@@ -25,8 +25,8 @@ export class ClientState {
   readonly gate: Gate = new Gate(concurrentRequestsMax);
   readonly lateGrants: LateGrants;
   readonly deleter: Deleter;
-  /** Equal for all objects of one namespace. A client of version 0.1.0 does not tell its prefix, so the object itself is the id. */
-  readonly namespaceId: string | Namespace;
+  /** Equal for all objects of one namespace. */
+  readonly namespaceId: string;
   readonly #client: Namespace;
   readonly #stackBudget: StackBudget;
   /** Waiters whose release can wake a successor, the oldest first. */
@@ -45,8 +45,7 @@ export class ClientState {
   private constructor(client: Namespace) {
     this.#client = client;
     this.deleter = new Deleter(client);
-    const prefix = client.context?.prefix;
-    this.namespaceId = prefix === undefined ? client : Buffer.from(prefix).toString('latin1');
+    this.namespaceId = Buffer.from(client.context.prefix).toString('latin1');
     const shared = ClientState.#byRuntime.get(client.runtime) ?? {
       stackBudget: { since: Number.NEGATIVE_INFINITY, used: 0 },
       lateGrants: new LateGrants(client.runtime, concurrentRequestsMax),

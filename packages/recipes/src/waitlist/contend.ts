@@ -106,6 +106,6 @@ async function inScope(
   } finally {
     scope.close();
     if (code !== 'ok') endWait?.();
-    if (kind !== electionKind) client.context?.metrics?.lockWaited?.(name, code, (client.runtime.monotonic() - startedAt) / 1_000);
+    if (kind !== electionKind) client.context.metrics?.lockWaited?.(name, code, (client.runtime.monotonic() - startedAt) / 1_000);
   }
 }

@@ -1,6 +1,6 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
-import { type BodyResult, type Comparison, ConclaveError, isConclaveError, type Outcome, retry, type WorkSpan } from '@conclave/sdk';
-import { handedOut, onAbort, resultOf, warnIfStuck, withCaller } from '@conclave/sdk/internal';
+import { type BodyResult, type Comparison, ConclaveError, isConclaveError, type Outcome } from '@conclave/sdk';
+import { handedOut, onAbort, resultOf, retry, type WorkSpan, warnIfStuck, withCaller } from '@conclave/sdk/internal';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { afterBodyBegan, recipeError } from '../core/errors.ts';
 import { toGuard } from '../core/guard.ts';
@@ -77,8 +77,8 @@ export class Held implements AsyncDisposable {
     Object.defineProperty(this, 'key', Held.#keyProperty);
     const { client, kind, name } = waiter;
     this.#since = client.runtime.monotonic();
-    this.#span = client.context?.startSpan?.(`${kind.noun} hold`, { 'conclave.name': name, 'conclave.token': `${waiter.token}` });
-    if (kind === electionKind) client.context?.metrics?.leadershipChanged?.(name, true);
+    this.#span = client.context.startSpan?.(`${kind.noun} hold`, { 'conclave.name': name, 'conclave.token': `${waiter.token}` });
+    if (kind === electionKind) client.context.metrics?.leadershipChanged?.(name, true);
     const { signal } = waiter.lease;
     this.#ignoreLease = signal.aborted ? () => undefined : onAbort(signal, () => this.#lose('its lease ended', signal.reason));
     this.#letClose = beforeClose(waiter.client, () => this.#onClose());
@@ -417,8 +417,8 @@ export class Held implements AsyncDisposable {
     if (seconds === undefined) return;
     const { client, kind, name } = this.waiter;
     this.#span?.end(loss);
-    if (kind === electionKind) client.context?.metrics?.leadershipChanged?.(name, false);
-    else client.context?.metrics?.lockHeld?.(name, loss === undefined ? 'released' : 'lost', seconds);
+    if (kind === electionKind) client.context.metrics?.leadershipChanged?.(name, false);
+    else client.context.metrics?.lockHeld?.(name, loss === undefined ? 'released' : 'lost', seconds);
   }
 
   /** Detects that a key was deleted manually, in which case the place is lost although the lease exists. */
@@ -431,7 +431,7 @@ export class Held implements AsyncDisposable {
         else this.#warnUnwatched(error);
       },
     });
-    subscription.add(client.context?.watchLock?.());
+    subscription.add(client.context.watchLock());
     this.#watches.set(own, subscription);
   }
 

@@ -37,5 +37,5 @@ function innermostHeld(one: Enclosing | undefined): Enclosing | undefined {
 
 /** Returns the name with the prefix of its namespace, because two objects can stand for the same keys. */
 export function fullName(client: Namespace | undefined, name: string): string {
-  return Buffer.concat([client?.context?.prefix ?? new Uint8Array(), Buffer.from(name)]).toString('latin1');
+  return Buffer.concat([client?.context.prefix ?? new Uint8Array(), Buffer.from(name)]).toString('latin1');
 }

@@ -1,5 +1,6 @@
 // Waiters that have a lease to themselves. Revoking it removes a waiter's keys, even if the outcome of their write is unknown.
-import { ConclaveError, isConclaveError, type Lease, retry } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type Lease } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { type Acquired, type Acquisition, awaitRemoval, rejectionOf } from './acquisition.ts';
 import { ClientState } from './client-state.ts';
 import type { Entry } from './entry.ts';
@@ -7,7 +8,7 @@ import { isLate } from './late-grants.ts';
 import { LeaseState } from './lease-state.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
 import { waitForTurn } from './wait-for-turn.ts';
-import { idleLeasesOf, isTransient, type Waiter, waiterOf } from './waiter.ts';
+import { isTransient, type Waiter, waiterOf } from './waiter.ts';
 
 /** Error codes after which an idle lease is replaced by a new one. */
 const unusableCodes: ReadonlySet<string> = new Set(['lease-not-found', 'lease-lost', 'lease-in-use']);
@@ -16,7 +17,7 @@ const unusableCodes: ReadonlySet<string> = new Set(['lease-not-found', 'lease-lo
 export async function enterOwned(call: Acquisition, ttlSeconds: number): Promise<Acquired | undefined> {
   const { target, scope } = call;
   scope.throwIfEnded();
-  const idle = target.kind.isBrief ? idleLeasesOf(target.client).takeIdle?.(ttlSeconds, target.kind.keepsSpare) : undefined;
+  const idle = target.kind.isBrief ? target.client.lease.takeIdle(ttlSeconds, target.kind.keepsSpare) : undefined;
   if (idle !== undefined) {
     const waiter = waiterOf(target, idle, true);
     try {
@@ -133,7 +134,7 @@ export async function releaseOwned(waiter: Waiter, isLost = false): Promise<bool
 
 /** Keeps the lease of a waiter without keys for a later waiter. Returns false if it must be revoked instead. */
 function keepLease({ client, kind, lease, mayArriveLate, isLeaseExposed }: Waiter): boolean {
-  return kind.isBrief && !mayArriveLate && !isLeaseExposed && idleLeasesOf(client).putIdle?.(lease) === true;
+  return kind.isBrief && !mayArriveLate && !isLeaseExposed && client.lease.putIdle(lease);
 }
 
 /** Ends the keys together with the lease. The response does not show whether they still existed. */
@@ -148,8 +149,8 @@ async function deleteByRevoking(waiter: Waiter): Promise<true> {
   }
 }
 
-/** Throws the error of a revocation, and leaves further attempts to the client. A client up to version 0.5.0 makes none. */
+/** Throws the error of a revocation, and leaves further attempts to the client. */
 function failRelease({ client, lease }: Waiter, error: unknown): never {
-  if (isTransient(error)) client.lease.revokeLater?.(lease);
+  if (isTransient(error)) client.lease.revokeLater(lease);
   throw error;
 }

@@ -21,7 +21,7 @@ import { authorshipRules } from '../core/journal/journal.ts';
 import { recordedChange } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
 import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/listings/listing.ts';
-import { filterRules, type NameFilter, prefixRule, Selection } from '../core/listings/name-filter.ts';
+import { type NameFilter, Selection } from '../core/listings/name-filter.ts';
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
 import { aBoolean, anything, type CallOptions, type Rules } from '../core/options.ts';
 import { presenceRootOf } from '../core/presence/presence.ts';
@@ -64,14 +64,6 @@ export interface Queue {
   readonly blockedBy: string | null;
 }
 
-/** @deprecated Use `NameFilter`, whose `prefix` also takes a list. */
-export interface QueueFilter {
-  /** Lists only this name. Cannot be combined with `prefixes`. Default: all names. */
-  readonly name?: string | undefined;
-  /** @deprecated Use `prefix`. */
-  readonly prefixes?: readonly string[] | undefined;
-}
-
 export interface RemoveOptions extends ChangeOptions {
   /** Token of the holder that you have seen. If there is another one by now, nothing is changed. */
   readonly token: RevisionLike;
@@ -90,9 +82,8 @@ export interface HolderRemoved extends Changed {
   readonly attachedKeyCount: number;
 }
 
-type Filter = NameFilter & QueueFilter;
 /** `withRecords` adds the records of the selected elections. `times` selects the locks of owners whose end is read. */
-type Query = Filter & { readonly withRecords?: boolean; readonly times?: 'all' | 'contended' };
+type Query = NameFilter & { readonly withRecords?: boolean; readonly times?: 'all' | 'contended' };
 
 /** Keys that elections keep beside their queues, and the missing permissions for them. */
 export interface ElectionRecords {
@@ -102,7 +93,6 @@ export interface ElectionRecords {
 
 const recordsRoot = presenceRootOf('election');
 
-export const waitlistFilterRules: Rules<Filter> = { ...filterRules, prefixes: prefixRule };
 /** Rules for removing a holder. A missing token gets an error message of its own. */
 export const removeRules: Rules<Omit<RemoveOptions, keyof CallOptions>> = { ...authorshipRules, token: anything, preview: aBoolean };
 
@@ -286,10 +276,8 @@ async function keysOfLease(client: Namespace, lease: bigint, options: RequestOpt
   return all.filter((one) => one.lease === lease.toString(16)).map(({ key }) => key);
 }
 
-function selectionOf({ name, prefix, prefixes }: Filter): Selection {
-  if (prefixes !== undefined && (name ?? prefix) !== undefined)
-    throw invalidArgument(`${name === undefined ? 'prefix' : 'name'} cannot be combined with prefixes`);
-  return new Selection({ name, prefix: prefix ?? prefixes }, 'a lock or an election');
+function selectionOf({ name, prefix }: NameFilter): Selection {
+  return new Selection({ name, prefix }, 'a lock or an election');
 }
 
 /** Returns the name of the queue if the key belongs to a waiter. Such a key ends with the id of its own lease, unless it is an owner's. */

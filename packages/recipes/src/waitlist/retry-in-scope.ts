@@ -1,4 +1,5 @@
-import { isConclaveError, type Namespace, retry } from '@conclave/sdk';
+import { isConclaveError, type Namespace } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { ClientState } from './client-state.ts';
 import type { Scope } from './scope.ts';
 import { isTransient } from './waiter.ts';

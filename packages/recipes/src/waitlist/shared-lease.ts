@@ -1,5 +1,6 @@
 // Waiters on the lease of a session or a caller. That lease outlives the waiter, so each key must be deleted.
-import { del, isConclaveError, type KeyValue, type Lease, retry, type Session } from '@conclave/sdk';
+import { del, isConclaveError, type KeyValue, type Lease, type Session } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { type Acquired, type Acquisition, awaitRemoval, rejectionOf } from './acquisition.ts';
 import { type Entry, leaseInUse } from './entry.ts';
 import { LeaseState } from './lease-state.ts';

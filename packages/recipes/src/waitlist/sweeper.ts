@@ -1,7 +1,7 @@
 import { del, key, type Lease, type Namespace, txn } from '@conclave/sdk';
 import { Backoff } from '@conclave/sdk/internal';
 import { ClientState } from './client-state.ts';
-import { idleLeasesOf, type Waiter } from './waiter.ts';
+import type { Waiter } from './waiter.ts';
 
 export type WaiterKeys = Pick<Waiter, 'client' | 'keys'>;
 
@@ -24,7 +24,7 @@ export class Sweeper {
   readonly sweptRevisions: Set<bigint> = new Set();
   readonly #runtime: Namespace['runtime'];
   readonly #lease: Lease;
-  readonly #former = new Map<string | Namespace, FormerKeys>();
+  readonly #former = new Map<string, FormerKeys>();
   #timer: { cancel(): void } | undefined;
   /** Sweeps since a waiter last left. They back off up to the TTL, because late requests become rare. */
   #sweeps = 0;
@@ -65,7 +65,7 @@ export class Sweeper {
     const present = [...this.#former.values()].filter(({ keys }) => keys.size > 0);
     this.#timer = undefined;
     // An idle lease expires with its strays.
-    if (lease.state !== 'held' || present.length === 0 || idleLeasesOf((present[0] as FormerKeys).client).isIdle?.(lease) === true) return;
+    if (lease.state !== 'held' || present.length === 0 || (present[0] as FormerKeys).client.lease.isIdle(lease)) return;
     this.#sweeps++;
     this.#sweepLater();
     try {

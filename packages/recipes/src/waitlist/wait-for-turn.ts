@@ -12,7 +12,7 @@ import { isTransient, type ReadResults, unwatchedMs, type Waiter, writeTo } from
 
 /** Time after which the next contender in the queue logs which holder it waits for. A crashed holder is gone by then. */
 const quietMs = 1_000 * ttlSecondsDefault;
-/** Sends a read to the member that answers writes fastest. It stays linearizable. A client up to version 0.4.0 ignores the option. */
+/** Sends a read to the member that answers writes fastest. It stays linearizable. */
 const atQuickestMember: RequestOptions & { readonly followsWrites: true } = { followsWrites: true };
 
 /** Call that wants a turn. */
@@ -97,7 +97,7 @@ function untilWoken(
     const isPlain = wakes.length === 1 && own.length === 1 && only?.onPut === false;
     const predecessor = isPlain && typeof only.keys === 'string' ? ClientState.of(client).predecessorOf(waiter, only.keys) : undefined;
     if (predecessor !== undefined) predecessor.successor = { reads: wait.reads(), areReadsSent: false, wake };
-    const endUrgency = client.context?.watchLock?.();
+    const endUrgency = client.context.watchLock();
     const subscriptions = predecessor === undefined ? wakes.map(watch) : [];
     const watchAll = (): void => {
       if (predecessor !== undefined) subscriptions.push(...wakes.map(watch));
@@ -109,7 +109,7 @@ function untilWoken(
     if (timer === undefined) watchAll();
     return () => {
       timer?.cancel();
-      endUrgency?.();
+      endUrgency();
       if (predecessor !== undefined) predecessor.successor = undefined;
       for (const subscription of subscriptions) subscription.unsubscribe();
     };

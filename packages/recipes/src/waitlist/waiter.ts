@@ -6,7 +6,6 @@ import {
   isRetryable,
   key,
   type Lease,
-  type LeaseClient,
   type Namespace,
   type Operation,
   type PutOperation,
@@ -151,18 +150,12 @@ export function guardFailed(lease: Lease): ConclaveError {
 }
 
 /**
- * Returns options that send a write to the quickest member, and again if it seems lost. Only for waiters that own their leases. A client
- * up to version 0.3.0 ignores them.
+ * Returns options that send a write to the quickest member, and again if it seems lost. Only for waiters that own their leases.
  *
  * @param onCopy - called before a copy is sent
  */
 export function copyable(onCopy: () => void): RequestOptions & { onCopy(): void } {
   return { onCopy };
-}
-
-/** Returns the methods for idle leases, which a client of version 0.1.0 lacks. */
-export function idleLeasesOf(client: Namespace): Partial<Pick<LeaseClient, 'putIdle' | 'takeIdle' | 'isIdle'>> {
-  return client.lease;
 }
 
 /** Returns whether a write to a waiter's key may succeed later. That includes a missing session key, which the session puts again. */

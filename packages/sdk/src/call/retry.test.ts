@@ -1,4 +1,5 @@
-import { ConclaveError, type ConclaveErrorInit, retry } from '@conclave/sdk';
+import { ConclaveError, type ConclaveErrorInit } from '@conclave/sdk';
+import { retry } from '@conclave/sdk/internal';
 import { VirtualRuntime } from '@conclave/testing';
 import { expect, test } from 'vitest';
 

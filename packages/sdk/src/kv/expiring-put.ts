@@ -152,7 +152,7 @@ function failBeforeWrite(error: unknown): never {
 }
 
 /** Returns a function that gives the options for the next request, so that all requests share one deadline. */
-function restOf({ runtime, context }: Namespace, { deadlineMs = context?.deadlineMs, signal }: RequestOptions): () => RequestOptions {
+function restOf({ runtime, context }: Namespace, { deadlineMs = context.deadlineMs, signal }: RequestOptions): () => RequestOptions {
   const startedAt = runtime.monotonic();
   // Leaves the check of a bad value to the request.
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0)) return () => ({ deadlineMs, signal });

@@ -112,7 +112,7 @@ export class PolicyView<Fallback = never> {
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
     return this.write(stmOptions, options, (rest) => {
-      const run = async (tx: StmTransaction): Promise<T> => (await resultOf(await body(tx), () => [this.plain.context?.closed])) as T;
+      const run = async (tx: StmTransaction): Promise<T> => (await resultOf(await body(tx), () => [this.plain.context.closed])) as T;
       // A timeout does not wait for a slow body. With its signal aborted, that attempt can no longer commit.
       const untilAborted = (tx: StmTransaction): Promise<T> =>
         waitUntil<T>(
@@ -152,7 +152,7 @@ export class PolicyView<Fallback = never> {
     // A bulkhead starts a queued call from within another one, whose trace and context it would get.
     const attempt = AsyncResource.bind((signal: AbortSignal) => send(Object.assign(Object.create(given), { ...given, signal })));
     const signal = given.signal ?? undefined;
-    const deadlineMs = given.deadlineMs ?? context?.deadlineMs;
+    const deadlineMs = given.deadlineMs ?? context.deadlineMs;
     return await new PolicyCall<T>({
       policy: this.#policy,
       runtime,

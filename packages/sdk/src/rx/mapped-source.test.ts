@@ -1,4 +1,4 @@
-import type { FeedSink } from '@conclave/sdk';
+import type { FeedSink } from '@conclave/sdk/internal';
 import { expect, test } from 'vitest';
 import { mappedSource } from './mapped-source.ts';
 

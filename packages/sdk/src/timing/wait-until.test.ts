@@ -1,4 +1,4 @@
-import { waitUntil } from '@conclave/sdk';
+import { waitUntil } from '@conclave/sdk/internal';
 import { VirtualRuntime } from '@conclave/testing';
 import { expect, test } from 'vitest';
 

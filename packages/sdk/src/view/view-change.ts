@@ -10,7 +10,7 @@ export interface ViewAdded {
   readonly old: undefined;
   /** Revision of the change. If all keys had to be read again, the revision of that read. */
   readonly revision: bigint;
-  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. */
   readonly endsRevision?: boolean;
 }
 
@@ -21,7 +21,7 @@ export interface ViewChanged {
   /** The key before the change. */
   readonly old: KeyValue;
   readonly revision: bigint;
-  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. */
   readonly endsRevision?: boolean;
 }
 
@@ -32,7 +32,7 @@ export interface ViewRemoved {
   /** The key before the change. */
   readonly old: KeyValue;
   readonly revision: bigint;
-  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. */
   readonly endsRevision?: boolean;
 }
 
@@ -44,7 +44,7 @@ export interface ViewResync {
   readonly type: 'resync';
   /** Revision at which the keys were read. */
   readonly revision: bigint;
-  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. */
   readonly endsRevision?: boolean;
 }
 

@@ -28,7 +28,7 @@ const first = await loadCopy();
 const second = await loadCopy();
 
 /** Connects the first copy to a new server. */
-async function open(options: Parameters<typeof first.connect>[0] = {}): ReturnType<typeof first.connect> {
+async function open(options: NonNullable<Parameters<typeof first.connect>[1]> = {}): ReturnType<typeof first.connect> {
   const server = await first.server.startServer();
   const client = await first.connect({ endpoints: 'memory', transport: server.transport, log: false, ...options });
   onTestFinished(() => client.close().then(() => server.close()));

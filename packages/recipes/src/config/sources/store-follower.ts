@@ -173,13 +173,9 @@ export class StoreFollower<T> {
     if (isNew) this.#undecided.push(received);
     if (change.type !== 'resync') received.changes.set((change.kv ?? change.old).key, change.kv && toStoredKey(change.kv));
     this.#isDeciding = true;
-    const complete = (): void => {
-      received.isComplete = true;
-      this.#work ??= Promise.resolve().then(() => this.#decideAll(view));
-    };
-    if (endsRevision === true) complete();
-    // Clients up to 0.4.0 do not set `endsRevision`, but can wait until all changes are delivered. `ResilientView` handles a failed view.
-    else if (endsRevision === undefined && isNew) view.reach({}).then(complete, () => undefined);
+    if (endsRevision !== true) return;
+    received.isComplete = true;
+    this.#work ??= Promise.resolve().then(() => this.#decideAll(view));
   }
 
   /** Processes the received changes, revision by revision. */

@@ -79,7 +79,7 @@ export class LastGood {
     let waitedMs = 0;
     let stalls = 0;
     while (!signal.aborted && client.state?.state !== 'failed') {
-      const isAccepted = client.context?.isAccepted ?? (client.state?.state === 'ready' || client.state?.state === 'degraded');
+      const isAccepted = client.context.isAccepted;
       const totalMs = waitedMs + (outages.get(runtime) === outage ? earlierMs : 0);
       outage.waitedMs = Math.max(outage.waitedMs, totalMs);
       if (totalMs >= limitMs && isAccepted) limitMs = acceptedWaitMs;
@@ -106,7 +106,7 @@ export class LastGood {
    * @param client - that the state comes from. If its store is far, the object gets the first field `connectMs`
    */
   save(state: string | Iterable<string>, client?: Namespace): void {
-    this.#connectMs = Math.round(client?.context?.connectMs ?? this.#connectMs);
+    this.#connectMs = Math.round(client?.context.connectMs ?? this.#connectMs);
     this.#next = typeof state === 'string' ? [state] : state;
     this.#saving ??= holdingTime(this.#runtime, this.#saveAll());
   }

@@ -116,7 +116,7 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
   const head = {
     at: new Date(runtime.wall()),
     by: by?.slice(0, reasonCharactersMax),
-    user: client.context?.username,
+    user: client.context.username,
     reason,
     ...processOf(client),
     action,

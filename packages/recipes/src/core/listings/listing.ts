@@ -119,7 +119,7 @@ export async function readableParts(client: Namespace, prefixes: readonly Key[],
       await add(prefix(given));
     } catch (error) {
       if (!isConclaveError(error, 'permission-denied')) throw error;
-      readable ??= client.context?.readable(within);
+      readable ??= client.context.readable(within);
       const granted = await readable;
       const parts = merged(granted ?? []).flatMap((one) => overlapOf(one, prefix(given)));
       for (const part of parts) await add(part);

@@ -132,7 +132,7 @@ function remedyFor(name: string, flags: ReadonlyMap<string, DeclaredFlag>): stri
  * @hidden
  * @example
  * ```ts
- * import { typeOfFlag } from '@conclave/recipes/operations';
+ * import { typeOfFlag } from '@conclave/recipes/internal';
  *
  * console.log(typeOfFlag({ variants: { on: true, off: false } })); // boolean
  * ```

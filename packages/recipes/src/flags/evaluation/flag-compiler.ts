@@ -201,7 +201,7 @@ export class FlagCompiler {
     try {
       return this.#rules.CompiledRule.of(targeting);
     } catch (cause) {
-      const remedy = cause instanceof EvalError ? ': rules need code generation, which this process forbids' : '';
+      const remedy = Object(cause).name === 'EvalError' ? ': rules need code generation, which this process forbids' : '';
       throw new TypeError(`Invalid targeting configuration for flag '${name}'${remedy}`, { cause });
     }
   }

@@ -200,7 +200,7 @@ function variantByRule(
   } finally {
     if (context !== undefined) flag.checkTypes?.(given ?? context);
   }
-  return typeof result === 'string' ? result : (result as object | undefined)?.toString();
+  return typeof result === 'string' ? result : (result as number | undefined)?.toString();
 }
 
 function failed<T>({ subject, metadata }: CompiledFlag, value: T, errorCode: string, errorMessage: string): FlagDetails<T> {

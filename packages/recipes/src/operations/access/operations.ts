@@ -270,7 +270,7 @@ export class AccessOperations {
   }
 
   get #prefix(): Buffer {
-    return Buffer.from(this.#namespace.context?.prefix ?? []);
+    return Buffer.from(this.#namespace.context.prefix);
   }
 
   /** Roles belong to the whole store, so their names contain the namespace. */

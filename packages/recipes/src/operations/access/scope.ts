@@ -7,7 +7,7 @@ import { type KeyRange, prefix, type Target } from '@conclave/sdk';
  * @hidden
  * @example
  * ```ts
- * import { scopeOf } from '@conclave/recipes/operations';
+ * import { scopeOf } from '@conclave/recipes/internal';
  *
  * console.log(scopeOf('cart').scope); // key
  * ```

@@ -209,11 +209,6 @@ export class ConfigOperations {
     return watchListing(this.#operator.client, this.#settings(target, tables.watchOne.check(options)));
   }
 
-  /** @deprecated Use {@link ConfigOperations.watchOne}. */
-  watchSettings(target: SettingsTarget, options: RevealOptions = {}): Feed<EffectiveSettings> {
-    return this.watchOne(target, options);
-  }
-
   /** Returns the value of a path with the layers that set it, and with the author, time and reason of each. */
   async why(target: SettingsTarget, path: string, options: RevealOptions & CallOptions = {}): Promise<SettingExplanation> {
     const checked = tables.why.check(options);

@@ -2,12 +2,6 @@ import type { KeyValue } from '@conclave/sdk';
 import { nameOfPart } from '../../core/arguments.ts';
 import type { ChangeKind, ChangeSource } from '../../core/journal/history.ts';
 
-/** @deprecated Use `NameFilter`. */
-export interface NamePrefix {
-  /** Lists only names that begin with this. Default: all. */
-  readonly prefix?: string | undefined;
-}
-
 /** Number of entries of one kind in a list. */
 const entriesMax = 1_000;
 

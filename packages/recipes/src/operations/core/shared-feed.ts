@@ -1,4 +1,5 @@
-import type { Feed, FeedHost, FeedSink } from '@conclave/sdk';
+import type { Feed } from '@conclave/sdk';
+import type { FeedHost, FeedSink } from '@conclave/sdk/internal';
 import { LiveValue } from '@conclave/sdk/internal';
 
 interface Run<T> {

@@ -1,7 +1,7 @@
 import type { Feed } from '@conclave/sdk';
 import { toName } from '../../core/arguments.ts';
 import type { Listing } from '../../core/listings/listing.ts';
-import type { NameFilter } from '../../core/listings/name-filter.ts';
+import { filterRules, type NameFilter } from '../../core/listings/name-filter.ts';
 import { type Changed, OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { markOf, processOfCandidate } from '../../election/candidate-keys.ts';
@@ -11,12 +11,10 @@ import {
   followQueues,
   type HolderRemoved,
   type Queue,
-  type QueueFilter,
   type RemoveOptions,
   readQueues,
   removeHolder,
   removeRules,
-  waitlistFilterRules,
 } from '../../waitlist/queues.ts';
 import { type Absences, absencesIn, type ForgetOptions, forget, forgetTable } from '../core/absence.ts';
 
@@ -38,8 +36,8 @@ export interface ElectionList extends Listing, Absences {
   readonly elections: readonly ElectionInfo[];
 }
 
-const listTable = new OperationTable<NameFilter & QueueFilter & CallOptions>('leaders.list', waitlistFilterRules);
-const watchTable = new OptionTable<NameFilter & QueueFilter>('leaders.watch', waitlistFilterRules);
+const listTable = new OperationTable<NameFilter & CallOptions>('leaders.list', filterRules);
+const watchTable = new OptionTable<NameFilter>('leaders.watch', filterRules);
 const deposeTable = new OperationTable<RemoveOptions>('leaders.depose', removeRules);
 
 /**
@@ -70,12 +68,12 @@ export class LeaderOperations {
    *
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
-  async list(options: NameFilter & QueueFilter & CallOptions = {}): Promise<ElectionList> {
+  async list(options: NameFilter & CallOptions = {}): Promise<ElectionList> {
     return await readQueues(this.#operator.client, { ...listTable.check(options), withRecords: true }, recordedElectionsIn);
   }
 
   /** Emits the result of `list`, and again after each change. Without `name` or `prefix`, it receives every write of the store. */
-  watch(options: NameFilter & QueueFilter = {}): Feed<ElectionList> {
+  watch(options: NameFilter = {}): Feed<ElectionList> {
     return followQueues(this.#operator.client, { ...watchTable.check(options), withRecords: true }, recordedElectionsIn);
   }
 

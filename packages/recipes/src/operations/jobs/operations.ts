@@ -100,11 +100,6 @@ export class JobOperations {
     return watchListing(this.#operator.client, this.#queryOf(name));
   }
 
-  /** @deprecated Use `watchOne`. */
-  watchJob(name: string): Feed<JobAnswer<JobInfo | null>> {
-    return this.watchOne(name);
-  }
-
   /**
    * Requests one run, also of a paused job. A process starts it as soon as no other run is in progress. Until then it is listed in
    * `requests`, and `changes.undo` withdraws it. Its run has the same revision in `request`.

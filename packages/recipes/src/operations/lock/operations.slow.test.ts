@@ -72,7 +72,7 @@ onEveryTarget('operations on locks and elections', (target) => {
       { name: 'go', kind: 'unknown', holder: { process: null, askedAt: null, lease: lease.id.toString(16) }, waiters: [] },
     ]);
     expect(Date.parse(all.locks[0]?.holder?.askedAt ?? '')).toBeGreaterThanOrEqual(before);
-    expect((await ops.locks.list({ prefixes: ['acc', 'accounts/'] })).locks).toEqual(all.locks.slice(0, 1));
+    expect((await ops.locks.list({ prefix: ['acc', 'accounts/'] })).locks).toEqual(all.locks.slice(0, 1));
     expect((await ops.locks.list({ name: 'accounts' })).locks).toEqual([]);
     expect((await ops.leaders.list()).elections).toMatchObject([
       { name: 'boss', kind: 'election', leader: { value: 'web-1' }, candidates: [] },
@@ -209,7 +209,7 @@ onEveryTarget('operations on locks with few permissions', (target) => {
       expect(first.locks).toEqual(list.locks);
       break;
     }
-    expect(await ops.locks.list({ prefixes: ['accounts/'] })).toMatchObject({ locks: [{}], problems: [] });
+    expect(await ops.locks.list({ prefix: ['accounts/'] })).toMatchObject({ locks: [{}], problems: [] });
     expect((await operations(root).locks.list()).locks.map(({ name }) => name)).toEqual(['shop/accounts/1', 'shop/other']);
     await expect(ops.locks.release('other', { token: 1 })).rejects.toMatchObject({ code: 'permission-denied' });
     await ops.locks.release('accounts/1', { token: held.token });

@@ -1,7 +1,7 @@
 import type { Feed } from '@conclave/sdk';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import type { Listing } from '../../core/listings/listing.ts';
-import type { NameFilter } from '../../core/listings/name-filter.ts';
+import { filterRules, type NameFilter } from '../../core/listings/name-filter.ts';
 import { OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { ownershipIn } from '../../waitlist/holder.ts';
@@ -12,12 +12,10 @@ import {
   type HolderRemoved,
   holdersIn,
   type Queue,
-  type QueueFilter,
   type RemoveOptions,
   readQueues,
   removeHolder,
   removeRules,
-  waitlistFilterRules,
 } from '../../waitlist/queues.ts';
 import { type DeadlockStep, deadlocksIn } from './deadlocks.ts';
 
@@ -62,8 +60,8 @@ export const lockChanges: ChangeSource = {
   },
 };
 
-const listTable = new OperationTable<NameFilter & QueueFilter & CallOptions>('locks.list', waitlistFilterRules);
-const watchTable = new OptionTable<NameFilter & QueueFilter>('locks.watch', waitlistFilterRules);
+const listTable = new OperationTable<NameFilter & CallOptions>('locks.list', filterRules);
+const watchTable = new OptionTable<NameFilter>('locks.watch', filterRules);
 const releaseTable = new OperationTable<RemoveOptions>('locks.release', removeRules);
 
 /**
@@ -95,14 +93,14 @@ export class LockOperations {
    *
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
-  async list(options: NameFilter & QueueFilter & CallOptions = {}): Promise<LockList> {
+  async list(options: NameFilter & CallOptions = {}): Promise<LockList> {
     return await readQueues(this.#operator.client, { ...listTable.check(options), times: 'all' }, (queues) =>
       locksIn(queues, this.#operator.client.runtime.wall()),
     );
   }
 
   /** Emits the result of `list`, and again after each change. Without `name` or `prefix`, it receives every write of the store. */
-  watch(options: NameFilter & QueueFilter = {}): Feed<LockList> {
+  watch(options: NameFilter = {}): Feed<LockList> {
     return followQueues(this.#operator.client, { ...watchTable.check(options), times: 'all' }, (queues) =>
       locksIn(queues, this.#operator.client.runtime.wall()),
     );

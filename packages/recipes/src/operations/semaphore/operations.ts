@@ -52,12 +52,6 @@ export interface SemaphoreList extends Listing {
   readonly semaphores: readonly SemaphoreInfo[];
 }
 
-/** @deprecated Use `NameFilter`. */
-export interface SemaphoreFilter {
-  /** Lists only this name. Default: all. */
-  readonly name?: string | undefined;
-}
-
 /** Limits that operators have set, and forced releases, which cannot be undone. */
 export const semaphoreChanges: ChangeSource = {
   kind: 'semaphore',

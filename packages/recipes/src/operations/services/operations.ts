@@ -128,12 +128,9 @@ export class ServiceOperations {
   }
 
   /** Emits the result of `list`, and again after each change. */
-  watch(options?: ServiceListOptions): Feed<ServiceList>;
-  /** @deprecated Use {@link ServiceOperations.watchOne}. */
-  watch(service: string, options?: ServiceOptions): Feed<ServiceDetails>;
-  watch(first: string | ServiceListOptions = {}, options: ServiceOptions = {}): Feed<ServiceList> | Feed<ServiceDetails> {
-    if (typeof first !== 'object') return this.watchOne(first, options);
-    return watchListing(this.#operator.client, queryOfAll(tables.watch.check(first)));
+  watch(options: ServiceListOptions = {}): Feed<ServiceList> {
+    if (typeof options === 'string') throw invalidArgument('watch takes a filter: use watchOne for one service');
+    return watchListing(this.#operator.client, queryOfAll(tables.watch.check(options)));
   }
 
   /** Emits the result of `get`, and again after each change. A service without keys is empty. */

@@ -53,12 +53,6 @@ export interface ShardGroupList extends Listing, Absences {
   readonly hasMore: boolean;
 }
 
-/** @deprecated Use `NameFilter`. */
-export interface ShardFilter {
-  /** Reads only this group, with its items. Default: all groups, without their items. */
-  readonly name?: string | undefined;
-}
-
 const groupList = new NamedList('shards', 'a group', shardQuery);
 
 /**
