@@ -19,7 +19,7 @@ if (status !== 0) process.exit(status ?? 1);
  * Libraries that a package gets as ES modules in its `dist/libraries`. As published, they `require` modules of Node, which fails in a
  * user's ES bundle. They remain dependencies, so that `npm audit` sees them.
  */
-const convertedLibraries = { recipes: ['@openfeature/flagd-core', 'dotenv', 'semver', 'yaml'] };
+const convertedLibraries = { recipes: ['@openfeature/flagd-core', 'dotenv', 'jsonc-parser', 'semver', 'yaml'] };
 
 const read = (file) => JSON.parse(readFileSync(file, 'utf8'));
 /** Lists a folder without hidden files, such as Finder's `.DS_Store`. */
@@ -79,7 +79,7 @@ async function convertLibrary(name, file) {
   const bundled = await rolldown({
     input: file,
     platform: 'neutral',
-    resolve: { conditionNames: ['node', 'module', 'import', 'default'], mainFields: ['main'] },
+    resolve: { conditionNames: ['node', 'module', 'import', 'default'], mainFields: ['module', 'main'] },
     external: ['@openfeature/core'],
     plugins: [entry, esmExternalRequirePlugin({ external: builtinModules })],
   });
@@ -120,7 +120,7 @@ async function bundleCommonJs(dir) {
   const { rolldown } = await import('rolldown');
   const input = Object.fromEntries(entries.map((entry) => [basename(entry.default, '.cjs'), `./${join(dir, entry.import)}`]));
   // Libraries that exist only as ES modules are converted too.
-  const bundled = await rolldown({ input, platform: 'node', external: /^(?!\w:|(cborg|jose|asn1js|@peculiar)(\/|$))[^./#]/ });
+  const bundled = await rolldown({ input, platform: 'node', external: /^(?!\w:|(cborg|jose|tinyqueue|asn1js|@peculiar)(\/|$))[^./#]/ });
   await bundled.write({
     dir: join(dir, 'dist', 'cjs'),
     format: 'cjs',

@@ -1,19 +1,20 @@
 /** Text as editors save it and as shells read it, and addresses in text. The command loads this file even for its help. */
 
-/** Detects the encoding by the byte-order mark, or by a first character that is ASCII. */
+/** Returns the encoding that the byte-order mark names, or UTF-8. A library for this would slow down the start of every program. */
 export function textEncodingOf([first, second]: Uint8Array): string {
-  if ((first === 0xff && second === 0xfe) || (first !== 0 && second === 0)) return 'utf-16le';
-  return (first === 0xfe && second === 0xff) || (first === 0 && second !== 0) ? 'utf-16be' : 'utf-8';
+  return first === 0xff && second === 0xfe ? 'utf-16le' : first === 0xfe && second === 0xff ? 'utf-16be' : 'utf-8';
 }
 
 /**
- * Decodes UTF-8 or UTF-16, without its byte-order mark and with `\n` as the line end.
+ * Decodes UTF-8, or UTF-16 that has a mark, without its byte-order mark and with `\n` as the line end.
  *
  * @throws Error for other encodings
  */
 export function decodeText(bytes: Uint8Array): string {
   const encoding = textEncodingOf(bytes);
   try {
+    // UTF-16 without a mark can pass for UTF-8.
+    if (encoding === 'utf-8' && bytes.subarray(0, 2).includes(0)) throw new TypeError('the text has a null character');
     return new TextDecoder(encoding, { fatal: true }).decode(bytes).replaceAll(/\r\n?/g, '\n');
   } catch {
     throw new Error(`not valid ${encoding.toUpperCase()}. Save it as UTF-8`);

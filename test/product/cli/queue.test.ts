@@ -43,12 +43,12 @@ onEveryTarget('conclave queues', (target) => {
     expect((await run('changes --kind queue')).stdout).toMatch(/purge.*1 item/);
   });
 
-  test('still shows a queue that has the name of a newer command', async () => {
+  test('shows a queue that has the name of a verb after two dashes', async () => {
     expect((await run('queues pause')).stderr).toContain("missing required argument 'name'");
     const client = await processOn(target);
     for (const name of ['items', 'pause']) {
       await (await queue<string>(client, name)).add('first');
-      expect(JSON.parse((await run(`queues ${name} --json`)).stdout)).toMatchObject({ queue: { name } });
+      expect(JSON.parse((await run(`queues --json -- ${name}`)).stdout)).toMatchObject({ queue: { name } });
     }
     expect((await run('queues items items')).stdout).toContain('first');
   });

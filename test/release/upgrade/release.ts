@@ -121,6 +121,8 @@ export async function bundle(options: BuildOptions): Promise<void> {
     format: 'esm',
     target: 'node20',
     conditions: ['@conclave/source'],
+    // Its main entry does not load in a bundle.
+    alias: { 'jsonc-parser': 'jsonc-parser/lib/esm/main.js' },
     external: ['lmdb', 'fs-native-extensions', '@grpc/grpc-js', '@openfeature/*', 'yaml', '#page'],
     tsconfigRaw: {},
     logLevel: 'error',

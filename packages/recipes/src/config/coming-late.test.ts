@@ -6,7 +6,6 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, ConclaveError, del, prefix, put } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
-import { map } from 'rxjs';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { z } from 'zod';
 
@@ -443,16 +442,4 @@ test('a view marks the last change of each transaction, also if several arrive t
   c.heal();
   await c.until(() => changes.values.length === 3);
   expect(changes.values).toMatchObject([false, true, true].map((endsRevision) => ({ endsRevision })));
-});
-
-test('a transaction is one change with the client of an earlier release, whose views have no marks', async () => {
-  const openView = client.view.bind(client);
-  const view = async (...given: Parameters<typeof openView>) => {
-    const opened = await openView(...given);
-    const unmarked = opened.changes().pipe(map((change) => ({ ...change })));
-    return Object.assign(opened, { changes: () => unmarked });
-  };
-  const prices = c.record((await open({}, Object.assign(client, { view }))).select((all) => all));
-  await write({ amount: 10, currency: 'EUR' });
-  expect(prices.values).toEqual([defaults, { amount: 10, currency: 'EUR' }]);
 });

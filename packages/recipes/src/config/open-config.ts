@@ -175,7 +175,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const layout = new Layout(names);
   const namespace = client ?? (await offlineClient());
   const { runtime, context } = namespace;
-  const local = await holdingTime(runtime, localLayers(options, runtime));
+  const local = await holdingTime(runtime, localLayers(options));
   const validator = await SchemaValidator.of({
     schema: schema as StandardSchemaV1<unknown, SchemaOutput<Schema>>,
     ...local,
@@ -272,15 +272,11 @@ function checkOptions<Schema extends StandardSchemaV1>(given: ConfigOptions<Sche
 }
 
 /** Reads the layers that are not in the store. */
-async function localLayers(
-  options: ConfigOptions,
-  { log }: Namespace['runtime'],
-): Promise<Pick<SchemaValidatorInit<unknown>, 'below' | 'mounted' | 'variables'>> {
+async function localLayers(options: ConfigOptions): Promise<Pick<SchemaValidatorInit<unknown>, 'below' | 'mounted' | 'variables'>> {
   const { fixed, file, expand, env = {}, envFile = [], secretFiles = {} } = options;
   const defaults = wholeLayer(options.defaults);
   if (fixed !== undefined) return { below: [...defaults, ...wholeLayer(fixed)], mounted: [], variables: [] };
-  const warn = (message: string): void => log.warn({ code: 'CONCLAVE_VARIABLE_IGNORED' }, message);
-  const variables = await readVariables([envFile].flat(), warn);
+  const variables = await readVariables([envFile].flat());
   const fromFile = file === undefined ? undefined : await readConfigFile(file, expand === true ? variables : undefined);
   const referring = expand === undefined ? referringPaths(fromFile?.value, variables).slice(0, 10) : [];
   if (referring.length > 0)

@@ -22,7 +22,6 @@ test.for<[string, string | Uint8Array]>([
   ['CR', sample.replaceAll('\n', '\r')],
   ['UTF-16LE', Buffer.from(`\uFEFF${sample}`, 'utf16le')],
   ['UTF-16BE', Buffer.from(`\uFEFF${sample}`, 'utf16le').swap16()],
-  ['UTF-16 and no byte-order mark', Buffer.from(sample, 'utf16le')],
   ['JSON', JSON.stringify({ name: 'zürich-1', 'max-txn-ops': 7, 'pre-vote': false, 'data-dir': null }, null, '\t')],
   ['capitals and quotes', '---\nName: "zürich-1"\nMAX-TXN-OPS: \'7\'\npre-vote: No'],
 ])('reads a configuration file with %s', ([, content]) => {

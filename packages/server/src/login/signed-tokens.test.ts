@@ -22,7 +22,7 @@ function write(name: string, content: string | Uint8Array): string {
 function files(name: string, { privateKey, publicKey }: { readonly privateKey: KeyObject; readonly publicKey: KeyObject }) {
   const pem = `\ufeff${privateKey.export({ type: 'pkcs8', format: 'pem' })}`.replaceAll('\n', '\r\n');
   return {
-    key: write(`${name}.key`, Buffer.from(pem, 'utf16le')),
+    key: write(`${name}.key`, Buffer.from(`\ufeff${pem}`, 'utf16le')),
     pub: write(`${name}.pub`, publicKey.export({ type: 'spki', format: 'pem' })),
   };
 }

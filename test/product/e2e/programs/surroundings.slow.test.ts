@@ -58,7 +58,7 @@ test('a server writes to its data dir from a CommonJS bundle', async () => {
 
 /** Module hook that rejects imports of packages that only some recipes need. */
 const hook = `export function resolve(name, context, next) {
-  if (['yaml', 'cborg', 'croner', 'dotenv', '@cfworker', 'undici', '@openfeature', '@grpc'].includes(name.split('/')[0])) throw new Error(name + ' is loaded');
+  if (['yaml', 'cborg', 'json-logic-engine', 'croner', 'dotenv', '@cfworker', 'undici', '@openfeature', '@grpc'].includes(name.split('/')[0])) throw new Error(name + ' is loaded');
   if (name.startsWith('./libraries/')) throw new Error(name + ' is loaded');
   return next(name, context);
 }`;

@@ -2,6 +2,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, sep } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { textOfFile } from '../../core/files/text-file.ts';
 import { readConfigFile } from './config-file.ts';
 
 let dir: string;
@@ -45,8 +46,6 @@ describe.each([
     ['with old Mac line ends', text.replaceAll('\n', '\r')],
     ['in little-endian UTF-16', utf16(`\uFEFF${text}`, false)],
     ['in big-endian UTF-16', utf16(`\uFEFF${text}`, true)],
-    ['in little-endian UTF-16 without a byte-order mark', utf16(text, false)],
-    ['in big-endian UTF-16 without a byte-order mark', utf16(text, true)],
   ])('%s', async (_, content) => {
     expect(await read(name, content)).toEqual(settings);
   });
@@ -60,16 +59,16 @@ test('supports comments, anchors and merge keys in YAML, and reads `no` and date
 
 describe('an invalid file is rejected with the line and the cause', () => {
   test.each([
-    ['a.json', '{\n  "a": 1,\n}', 'a.json, line 3: unexpected comma after the last item'],
+    ['a.json', '{\n  "a": 1,\n}', 'a.json, line 3: expected a name in double quotes, and no comma after the last item'],
     ['a.json', '{\n  // first\n  "a": 1\n}', 'a.json, line 2: JSON does not support comments: remove them, or use YAML'],
     ['a.json', '{\n  "a": 1\n  "b": 2\n}', 'a.json, line 3: expected a comma or the end of the list or object'],
-    ['a.json', "{\n  'a': 1\n}", 'a.json, line 2: expected a name in double quotes'],
+    ['a.json', "{\n  'a': 1\n}", 'a.json, line 2: this is not JSON: put names and texts in double quotes'],
     ['a.json', '{\n  "a" 1\n}', 'a.json, line 2: expected a colon after the name'],
-    ['a.json', '{"a": {\n  "b": [1, x]\n}}', 'a.json, line 2: expected a value (text needs double quotes)'],
+    ['a.json', '{"a": {\n  "b": [1, x]\n}}', 'a.json, line 2: this is not JSON: put names and texts in double quotes'],
     ['a.json', '{\n  "a": "C:\\Users"\n}', 'a.json, line 2: a text is not closed on its line, or contains an invalid escape'],
-    ['a.json', '{\n  "a": 1', 'a.json, line 2: unexpected end of the file'],
+    ['a.json', '{\n  "a": 1', 'a.json, line 2: an object is not closed'],
     ['a.json', '{\n  "a": "\u001b"\n}', 'a.json, line 2: a text is not closed on its line, or contains an invalid escape'],
-    ['a.json', '{\n  "ä😀 !#[]\u007f": 1,\n}', 'a.json, line 3: unexpected comma after the last item'],
+    ['a.json', '{\n  "ä😀 !#[]\u007f": 1,\n}', 'a.json, line 3: expected a name in double quotes, and no comma after the last item'],
     ['a.json', '{}\n{}', 'a.json, line 2: unexpected text after the end of the value'],
     ['a.yaml', 'a:\n\tb: 1\n', 'a.yaml, line 2: YAML does not accept tabs as indentation: use spaces'],
     ['a.yaml', 'a: 1\nb: 2\na: 3\n', 'a.yaml, line 3: a name occurs twice: remove one of them'],
@@ -128,4 +127,10 @@ test('no error quotes a YAML value, whichever character it begins with', async (
   const refused = faults.filter((fault) => !fault.startsWith('was read'));
   expect(refused.length).toBeGreaterThan(60);
   expect(refused.filter((fault) => /unter|\\h/.test(fault))).toEqual([]);
+});
+
+test('refuses UTF-16 without a byte-order mark, and names the remedy', () => {
+  expect(() => textOfFile(utf16('a: 1\nb: 2\n', false), 'a.yaml')).toThrow(
+    'a.yaml, line 1: the text is not valid UTF-8: save the file as UTF-8',
+  );
 });

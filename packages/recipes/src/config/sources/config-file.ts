@@ -34,8 +34,8 @@ export async function parseConfigFile(path: string, text: string, variables?: Va
 }
 
 async function fromJson(text: string, path: string): Promise<Parsed> {
-  const content = parseJsonFile({ path, text }, typedJson);
-  const flaws = repeatedNames(text).map((at) => `line ${lineAt(text, at)}: a name occurs twice, and only its last value counts`);
+  const content = await parseJsonFile({ path, text }, typedJson);
+  const flaws = (await repeatedNames(text)).map((at) => `line ${lineAt(text, at)}: a name occurs twice, and only its last value counts`);
   return { content, flaws };
 }
 

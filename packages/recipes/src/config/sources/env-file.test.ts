@@ -8,12 +8,12 @@ async function read(...texts: readonly string[]) {
   using dir = new ScratchDir('env');
   const paths = texts.map((_, at) => join(dir.path, `${at}.env`));
   for (const [at, path] of paths.entries()) writeFileSync(path, texts[at] ?? '');
-  return await readVariables(paths, expect.fail);
+  return await readVariables(paths);
 }
 
 test('refuses a value that a # cuts, and never quotes the value', async () => {
-  const variable = await read('A=k9#Tz41\nB=#0a84ff\nC=plain # a#b\nD="a#b"\nE="one\nF=t#o\n"\n#G=a#b\n');
-  expect(() => variable('A')).toThrow(/^(?!.*(k9|Tz41)).*line 1: a # ends the value of A: put the value in single quotes/);
+  const variable = await read('A=k9hunter#Tz41hunter\nB=#0a84ff\nC=plain # a#b\nD="a#b"\nE="one\nF=t#o\n"\n#G=a#b\n');
+  expect(() => variable('A')).toThrow(/^(?!.*hunter).*line 1: a # ends the value of A: put the value in single quotes/);
   expect(() => variable('B')).toThrow('line 2');
   expect(['C', 'D', 'E', 'F', 'G'].map(variable)).toEqual(['plain', 'a#b', 'one\nF=t#o\n', undefined, undefined]);
 });

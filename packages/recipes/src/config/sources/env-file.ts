@@ -8,19 +8,18 @@ import type { Variables } from './expand.ts';
  *
  * Reading a variable throws if its file has a value that was probably meant otherwise. Those that nobody reads may belong to other tools.
  */
-export async function readVariables(paths: readonly string[], warn: (message: string) => void): Promise<Variables> {
+export async function readVariables(paths: readonly string[]): Promise<Variables> {
   const fromFiles = new Map<string, { readonly value: string; readonly fault: string | undefined }>();
   for (const path of paths) {
     const text = await readText(path, '');
     if (text === '') continue;
     // The parser of Node 20 takes some comments for variables, and ends a quoted text at an escaped quote.
     const { parse } = await import('dotenv');
-    const { dropped, faults } = doubtfulLines(text, parse);
+    const faults = doubtfulValues(text, parse);
     for (const [name, value] of Object.entries(parse(text))) {
       assertClosed({ path, text, name, value });
       fromFiles.set(name, { value, fault: faults.has(name) ? `${path}, ${faults.get(name)}` : undefined });
     }
-    if (dropped.length > 0) warn(`${path} sets no variable in line ${dropped.join(', ')}: write NAME=value, or begin a comment with #`);
   }
   return (name) => {
     if (Object.hasOwn(process.env, name)) return process.env[name];
@@ -30,26 +29,15 @@ export async function readVariables(paths: readonly string[], warn: (message: st
   };
 }
 
-/**
- * Returns the numbers of the first lines that the parser skips, apart from comments and empty lines. Also returns, by variable, where it
- * reads a value unlike a shell: it cuts a value at any #, and keeps references and escaped quotes.
- */
-function doubtfulLines(
-  text: string,
-  parse: (text: string) => Record<string, string>,
-): { readonly dropped: readonly number[]; readonly faults: ReadonlyMap<string, string> } {
+/** Returns, by variable, where the parser reads a value unlike a shell: it cuts a value at any #, and keeps references and escaped quotes. */
+function doubtfulValues(text: string, parse: (text: string) => Record<string, string>): ReadonlyMap<string, string> {
   const lines = text.split(/\r\n?|\n/);
-  const dropped: number[] = [];
   const faults = new Map<string, string>();
   for (let at = 0; at < lines.length; at++) {
     const line = lines[at] ?? '';
     const number = at + 1;
-    if (/^\s*(?:#|$)/.test(line)) continue;
     const [name, first = ''] = Object.entries(parse(line))[0] ?? [];
-    if (name === undefined) {
-      dropped.push(number);
-      continue;
-    }
+    if (name === undefined) continue;
     const quote = /^[^=:]*[=:]\s*(["'`])/.exec(line)?.[1];
     // A value continues up to the next quote, if the parser reads it differently together with those lines.
     let end = at + 1;
@@ -66,7 +54,7 @@ function doubtfulLines(
         `line ${number}: \${NAME} and \\" are not replaced in ${name}: write the value itself, or keep the text, in single quotes`,
       );
   }
-  return { dropped: dropped.slice(0, 10), faults };
+  return faults;
 }
 
 /** Rejects a value whose opening quote the parser has taken as a part of it. */

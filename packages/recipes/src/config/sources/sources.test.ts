@@ -115,15 +115,9 @@ describe('a .env file', () => {
     expect(await load({ envFile, expand: true, file: saved('a.yaml', 'a: ${CART_A}-${CART_B}') })).toEqual({ a: '1-2' });
   });
 
-  test('causes a warning with the numbers of the lines that set nothing', async () => {
-    using warnings = captureWarnings();
+  test('skips the lines that set nothing, as dotenv does', async () => {
     const lines = ['set CART_A=hunter2', 'CART_B=`one', 'two \\"', 'three`', '[db]', "CART_C='c'", 'CART_D:hunter2', " # it's", 'CART E=1'];
-    await load({ env, envFile: saved('.env', text) });
     expect(await load({ env, envFile: saved('.env', lines.join('\r\n')) })).toEqual({ b: 'one\ntwo \\"\nthree', c: 'c' });
-    await eventually('the start warns', () => warnings.all.length > 0);
-    expect(warnings.all).toMatchObject([
-      { code: 'CONCLAVE_VARIABLE_IGNORED', message: expect.stringMatching(/^(?!.*hunter2).*no variable in line 1, 5, 7, 9: write/) },
-    ]);
   });
 
   test('is refused if it is unreadable, has an open quote, or would have no effect', async () => {

@@ -32,11 +32,11 @@ const yamlCauses: Partial<Record<ErrorCode, string>> = {
   TAG_RESOLVE_FAILED: 'a value begins with ! and is not a known tag: put it in quotes',
 };
 
-export function parseJsonFile({ path, text }: DataFile, parse: (text: string) => unknown = JSON.parse): unknown {
+export async function parseJsonFile({ path, text }: DataFile, parse: (text: string) => unknown = JSON.parse): Promise<unknown> {
   try {
     return parse(text);
   } catch {
-    const { offset, cause } = jsonFault(text);
+    const { offset, cause } = await jsonFault(text);
     throw faultAt(path, text, offset, cause);
   }
 }

@@ -9,7 +9,10 @@ export function textOfFile(bytes: Uint8Array, path: string): string {
     return decodeText(bytes);
   } catch {
     const encoding = textEncodingOf(bytes);
-    const [before = ''] = new TextDecoder(encoding).decode(bytes).replaceAll(/\r\n?/g, '\n').split('\uFFFD');
+    const [before = ''] = new TextDecoder(encoding)
+      .decode(bytes)
+      .replaceAll(/\r\n?/g, '\n')
+      .split(/[\0\uFFFD]/);
     throw faultAt(path, before, before.length, `the text is not valid ${encoding.toUpperCase()}: save the file as UTF-8`);
   }
 }

@@ -176,7 +176,7 @@ async function parse(text: string): Promise<unknown> {
   const isJson = /^\s*(?:\{|\/[/*])/.test(text);
   let content: unknown;
   try {
-    content = isJson ? fromJson(file) : await fromYaml(file);
+    content = isJson ? await fromJson(file) : await fromYaml(file);
   } catch (error) {
     if (!isConclaveError(error, 'invalid-argument')) throw error;
     // The file has no name, so the message says which format was assumed.
@@ -185,9 +185,9 @@ async function parse(text: string): Promise<unknown> {
   return flagsIn(content);
 }
 
-function fromJson(file: DataFile): unknown {
-  const content = parseJsonFile(file);
-  const [repeated] = repeatedNames(file.text);
+async function fromJson(file: DataFile): Promise<unknown> {
+  const content = await parseJsonFile(file);
+  const [repeated] = await repeatedNames(file.text);
   if (repeated !== undefined) throw faultAt(file.path, file.text, repeated, 'a name occurs twice');
   return content;
 }

@@ -193,7 +193,7 @@ test('a file reads the same in every encoding, with any line ends, and as a list
   const json = JSON.stringify(file, undefined, 2);
   for (const text of [yaml, json].map((one) => one.replaceAll('\n', '\r\n'))) {
     const marked = `\uFEFF${text}`;
-    for (const saved of [marked, Buffer.from(marked), Buffer.from(marked, 'utf16le'), Buffer.from(text, 'utf16le').swap16()])
+    for (const saved of [marked, Buffer.from(marked), Buffer.from(marked, 'utf16le'), Buffer.from(marked, 'utf16le').swap16()])
       expect((await shop.import(saved, { prune: true })).differences).toEqual([]);
   }
   await expect(shop.import(Buffer.from(yaml, 'latin1'))).rejects.toThrow('line 6: the text is not valid UTF-8');
