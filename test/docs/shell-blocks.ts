@@ -41,7 +41,6 @@ export const singleBlocks: readonly ({ readonly begins: string } & ({ readonly t
   { begins: 'esbuild service.js --bundle', test: 'test/release/package/other-stacks.ts' },
   { begins: 'esbuild service.js --external', test: 'test/product/cli/guide-commands.proof.ts' },
   { begins: 'curl localhost:2379/v3/kv/put', test: 'test/product/cli/guide-commands.proof.ts' },
-  { begins: 'npm uninstall conclave', test: 'test/release/package/updates.ts' },
   { begins: 'npm run release -- --out', test: 'test/release/package/releases.ts' },
   { begins: 'url=$(conclave access add dashboard', test: 'test/release/guest/units.ts' },
   { begins: 'yarn add ./vendor', test: 'test/release/package/releases.ts' },

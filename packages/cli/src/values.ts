@@ -1,14 +1,14 @@
 /** Parsers for the `parse` of arguments and options. */
 
-const durationForm = /^(\d+(\.\d+)?(ms|[smhd]))+$/;
+import { durationMsOf } from '@conclave/wire/internal/text';
+
 const unitsMs: Readonly<Record<string, number>> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 /** Returns the milliseconds of `500ms`, `10s`, `1h30m` or `7d`. */
 export function parseDuration(text: string): number {
-  if (!durationForm.test(text)) throw new Error(`"${text}" is not a duration such as 500ms, 30s, 10m, 2h or 7d`);
-  return Math.round(
-    [...text.matchAll(/([\d.]+)([a-z]+)/g)].reduce((sum, [, count, unit = '']) => sum + Number(count) * (unitsMs[unit] ?? 0), 0),
-  );
+  const ms = durationMsOf(text, unitsMs);
+  if (ms === undefined) throw new Error(`"${text}" is not a duration such as 500ms, 30s, 10m, 2h or 7d`);
+  return Math.round(ms);
 }
 
 /** Returns a whole number of 1 or more. */
@@ -28,7 +28,7 @@ export function parseTime(text: string): Date {
   const day = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(?::[\d.]+)?(?:Z|[+-]\d\d:\d\d)$/.exec(text)?.[1];
   // `Date` would turn the 30th of February into a day of March.
   const isTime = day !== undefined && new Date(day).toJSON()?.startsWith(day);
-  const time = new Date(isTime ? text : durationForm.test(text) ? Date.now() - parseDuration(text) : Number.NaN);
+  const time = new Date(isTime ? text : durationMsOf(text, unitsMs) !== undefined ? Date.now() - parseDuration(text) : Number.NaN);
   if (Number.isNaN(time.getTime()))
     throw new Error(`"${text}" is neither a duration such as 10m, nor a time with its offset such as 2030-01-31T03:00:00Z`);
   return time;

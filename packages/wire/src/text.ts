@@ -42,3 +42,11 @@ export function withoutPasswords(message: string): string {
     return end < start ? word : `${word.slice(0, start)}***${word.slice(end)}`;
   });
 }
+
+/** Returns the milliseconds of a duration such as `1h30m` or `1.5s`, or undefined. @param unitsMs - the units that are allowed */
+export function durationMsOf(text: string, unitsMs: Readonly<Record<string, number>>): number | undefined {
+  const parts = [...text.matchAll(/(\d+(?:\.\d*)?|\.\d+)([a-zµ]+)/gy)];
+  const isValid =
+    text !== '' && parts.map(([whole]) => whole).join('') === text && parts.every(([, , unit = '']) => Object.hasOwn(unitsMs, unit));
+  return isValid ? parts.reduce((sum, [, amount, unit = '']) => sum + Number(amount) * (unitsMs[unit] as number), 0) : undefined;
+}

@@ -65,7 +65,8 @@ test('"config get" answers as "config why" does, and a service may still be call
   await run('config import get - --yes', 'limit: 725');
   const { stdout } = await run('config why get limit --json');
   expect(await run('config get get limit --json')).toMatchObject({ code: 0, stdout });
-  expect(await run('config -- get')).toMatchObject({ code: 0, stdout: expect.stringContaining('725') });
+  const afterDashes = inProcess(['config', '--namespace', `test-${tests}`, '--', 'get'], { url });
+  expect(await afterDashes.ended).toMatchObject({ code: 0, stdout: expect.stringContaining('725') });
   expect(await run('config get')).toMatchObject({ code: 2 });
 });
 

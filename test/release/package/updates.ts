@@ -5,8 +5,8 @@ import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
 import { join, resolve } from 'node:path';
-import { BlockChecklist, readBlocks, sampleOf } from '@conclave/testkit';
-import { commitsSince } from '../versions.ts';
+import { readBlocks } from '@conclave/testkit';
+import { lastRelease } from '../versions.ts';
 import { checkFirstMinutes } from './first-minutes.ts';
 import { run } from './program.ts';
 import { checkUnit, projectFor } from './project.ts';
@@ -17,8 +17,6 @@ const checkout = resolve('.');
 const pin: string = JSON.parse(readFileSync('package.json', 'utf8')).dependencies.croner;
 /** Another version of croner than that of any release. */
 const otherPin = '11.1.0';
-/** Releases to update from. The links of 0.6.0 and 0.7.0 point straight to `packages`. */
-const releases = commitsSince('0.6.0');
 
 /** Package managers, as packages of npm. */
 export const managers: readonly string[] = ['npm@10', 'pnpm@12', 'npm@11', 'npm@12', '@yarnpkg/cli-dist@4'];
@@ -138,16 +136,12 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
     });
 
   if (manager === 'npm') {
-    const rollback = new BlockChecklist(readBlocks(guide, ['sh'])).below('Updating');
-    for (const [round, commit] of sampleOf(releases, 1).entries()) {
-      await step(
-        `${round === 0 ? 'install' : 'roll back to'} ${commit}`,
-        round === 0 ? install : rollback,
-        await sources.release(commit),
-        JSON.parse(await run('git', ['show', `${commit}:package.json`])).dependencies.croner,
-      );
-      await step(`update from ${commit}`, update, sources.present, pin);
-    }
+    const release = await sources.release(lastRelease);
+    const releasedPin = JSON.parse(await run('git', ['show', `${lastRelease}:package.json`])).dependencies.croner;
+    await step('install the last release', install, release, releasedPin);
+    await step('update from it', update, sources.present, pin);
+    await step('roll back to it', update, release, releasedPin);
+    await step('update again', update, sources.present, pin);
   } else await step('install', install, sources.present, pin);
   await step('repeat the install', install, sources.present, pin);
   await step('update to another dependency', update, await sources.next(), otherPin);
