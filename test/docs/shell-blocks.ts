@@ -18,7 +18,6 @@ export const ownTests: Readonly<Record<string, readonly string[]>> = {
 /** Sections of the manual setup that need no systemd. cluster-guides.proof.ts runs each in the test of this name. */
 export const sectionsWithoutSystemd: Readonly<Record<string, string>> = {
   'A cluster from flags': 'clusters',
-  Downgrade: 'upkeep',
   'Make certificates': 'tls',
   'Restore from a surviving member': 'backups',
   TLS: 'tls',

@@ -141,22 +141,10 @@ export const indexMutants: readonly Mutant[] = [
     finders: [model],
   },
   {
-    name: 'index-format-1-never-reached',
-    origin: 'writes defer rows faster than the conversion back stores them',
-    edits: [server('mvcc/key-index', 'this.convertsTo === 1 ? rows + added : this.#deferred.debt', 'this.#deferred.debt')],
-    finders: [unit('upkeep/indexer.slow', 'under more writes')],
-  },
-  {
-    name: 'index-format-1-amid-batch',
-    origin: 'the conversion back ends in the middle of a batch, which format 1 cannot continue',
-    edits: [server('mvcc/key-index', 'if (!isCompacted || deferred.size', 'if (deferred.size')],
-    finders: [model],
-  },
-  {
-    name: 'index-format-1-with-deferred-rows',
-    origin: 'the conversion back ends, and drops the rows that are still deferred',
-    edits: [server('mvcc/deferred-rows', '    while (!this.isEmpty) this.write(Number.POSITIVE_INFINITY);\n', '')],
-    finders: [unit('mvcc/key-index.slow', 'back to format 1')],
+    name: 'index-conversion-back-stays-recorded',
+    origin: 'a pointer is stored behind a conversion to format 1, which 0.8.0 would continue',
+    edits: [server('mvcc/key-index', '      this.#converter.turnForward();\n', '')],
+    finders: [unit('mvcc/key-index.slow', 'that 0.8.0 began')],
   },
   {
     name: 'index-not-written-at-shutdown',

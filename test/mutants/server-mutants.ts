@@ -154,14 +154,13 @@ export const serverMutants: readonly Mutant[] = [
     name: 'format-raised-after-the-rows',
     origin: 'rows of a new format are committed while FORMAT still admits an older release',
     edits: [
-      server('upkeep/format-keeper', '        if (format === 2) await mark.raise();\n', ''),
       server(
         'upkeep/format-keeper',
-        'if (format === 1 && isDurable) await mark.lower();',
-        'await (format === 1 ? mark.lower() : mark.raise());',
+        'await mark.raise();\n        await indexer.raiseFormat();',
+        'await indexer.raiseFormat();\n        await mark.raise();',
       ),
     ],
-    finders: [unit('member/data-format'), simulatedWith('format-changes', 10)],
+    finders: [unit('member/data-format')],
   },
   {
     name: 'format-not-raised-for-a-snapshot',
@@ -170,18 +169,9 @@ export const serverMutants: readonly Mutant[] = [
     finders: [unit('member/data-format')],
   },
   {
-    name: 'format-2-sent-during-a-downgrade',
-    origin: 'a snapshot has rows that its receiver, an older release, would misread',
-    edits: [
-      server('upkeep/format-keeper', 'if (index.format === 2 && this.#dueFormat() === 1) await this.settled();', ''),
-      server('member/member-storage', 'storedFormat(state) > allowed', 'false'),
-    ],
-    finders: [unit('member/data-format')],
-  },
-  {
-    name: 'format-reported-before-the-conversion',
+    name: 'downgrade-reported-as-reached',
     origin: 'a member reports that it is ready for an older release while it has rows of format 2',
-    edits: [server('upkeep/format-keeper', '    await this.#converting;\n', '')],
+    edits: [server('api/downgrade', 'storage: etcdClusterVersion,', 'storage: enabled ? target : etcdClusterVersion,')],
     finders: [unit('member/data-format')],
   },
   {

@@ -163,7 +163,6 @@ function wantedCrossings(seeds: number, { recipe, isServe, ...reductions }: Plan
   if (seeds < 20 || Object.keys(reductions).length > 0) return [];
   if (recipe === 'mistakes') return ['restored', 'followed advice', 'whole again'];
   if (isServe === true) return seeds < 1_000 ? [] : wantedOfServe;
-  if (recipe === 'format-changes') return ['crash with conversion to 1', 'crash with conversion to 2'];
   if (recipe === 'schedule') return ['scheduled run', 'manual run', 'further attempt', 'pause', 'deploy', 'seed with true clocks'];
   if (recipe !== undefined) return [];
   return ['crash with deferred rows', 'crash with half a batch', 'crash with conversion to 2', 'snapshot with deferred rows'];

@@ -304,7 +304,7 @@ const untranslated: ReadonlyMap<string, WireError> = new Map([
 // gRPC's own message for a request above the server's size limit. No handler has seen the request.
 const aboveReceiveLimit = /^grpc: received message (after decompression )?larger than max/;
 
-const remedy = /; the limit is .*/;
+const remedy = /; (?:the limit is|Conclave has no) .*/;
 
 // Format in which Go prints a status. Servers put it into the cancel reason of a watch that could not be created.
 const printedStatus = /^rpc error: code = \w+ desc = /;

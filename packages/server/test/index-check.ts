@@ -12,9 +12,10 @@ import { BufferedStore } from '../src/storage/backend/buffered-store.ts';
 import { restorationUnderWay } from '../src/storage/snapshot/restore.ts';
 
 /** Unfinished work that a stored state can show. A start has to continue it. */
-export const indexStages = ['deferred rows', 'half a batch', 'conversion to 2', 'conversion to 1'] as const;
+export const indexStages = ['deferred rows', 'half a batch', 'conversion to 2'] as const;
 
-export type IndexStage = (typeof indexStages)[number];
+/** Only 0.8.0 and earlier leave a conversion to 1. */
+export type IndexStage = (typeof indexStages)[number] | 'conversion to 1';
 
 /** A row of `log`. */
 interface Change extends Position {
@@ -61,10 +62,10 @@ export function checkIndex(state: Tables): void {
   const { index, compactRevision } = mvcc;
   const changes = changesOf(store);
   checkReads(mvcc, changes);
-  for (let steps = 0; !mvcc.compactStep(index.stepRows) || index.convertsTo !== undefined || index.watermark <= mvcc.revision; steps++) {
+  for (let steps = 0; !mvcc.compactStep(index.stepRows) || index.isConverting || index.watermark <= mvcc.revision; steps++) {
     if (steps > 1_000 + changes.length) throw new Error('the background work does not end');
     index.writeDeferred();
-    index.convert(mvcc.isCompacted);
+    index.convert();
   }
   checkReads(mvcc, changes);
   const live = new Set(liveAt(changes, compactRevision));

@@ -39,11 +39,11 @@ export class WatchedMember {
   readonly backend = new WatchedBackend();
   revision = 1;
 
-  async start(bounds: Partial<StoreBounds> = {}, options: ServerOptions = {}): Promise<void> {
+  async start(bounds: Partial<StoreBounds> = {}, options: ServerOptions = {}, settleMs = 1_000): Promise<void> {
     const { dataDir, storage } = this.world.onDisk('a');
     await this.world.start(['a'], () => ({ ...options, dataDir: dataDir!, storage: { ...storage, backend: () => this.backend, bounds } }));
     // The cluster version, and with it format 2, follows the start.
-    await this.advance(1_000);
+    await this.advance(settleMs);
   }
 
   advance(ms: number): Promise<void> {

@@ -5,6 +5,7 @@ import { launchServer, proofSize, type RunningProcess, within } from '@conclave/
 import { describe, expect, it } from 'vitest';
 import { Crossings, indexStages } from '../../../packages/server/test/index-check.ts';
 import { checkNoAlarm } from '../damage/false-alarm.ts';
+import { returnToFormat1 } from './format-1.ts';
 import { checkStoredIndex, smallBounds } from './stored-index.ts';
 
 const rounds = proofSize(25, 200);
@@ -46,12 +47,19 @@ describe('a server that is killed under load', () => {
         await new Promise((resolve) => setImmediate(resolve));
       }
       if (round % 5 === 4) await defragmentUntil(server, client, moments[round % moments.length]!);
-      else await beginIndexWork(client, round);
+      else if (round % 5 >= 2) await beginCompaction(client, round);
       await server.kill();
       await client.close();
       await Promise.all(load);
       checkNoAlarm(server.output);
       await checkStoredIndex(server.dataDir, crossings);
+      if (round % 5 === 0) {
+        await returnToFormat1(server.dataDir, 'crash');
+        await server.restart();
+        await new Promise((resolve) => setTimeout(resolve, (round * 53) % 100));
+        await server.kill();
+        await checkStoredIndex(server.dataDir, crossings);
+      }
       const startedAt = performance.now();
       await server.restart();
       restartMs += performance.now() - startedAt;
@@ -68,12 +76,10 @@ describe('a server that is killed under load', () => {
   });
 });
 
-/** Starts a conversion in either direction or a compaction, and resolves at some moment of it. */
-async function beginIndexWork(client: Client, round: number): Promise<void> {
-  if (round % 5 === 0) await client.maintenance.enableDowngrade('3.7.0-format1');
-  else if (round % 5 === 1) await client.maintenance.cancelDowngrade();
-  else await client.compact((await client.list(prefix('kill/'))).revision);
-  await new Promise((resolve) => setTimeout(resolve, (round * 53) % (round % 5 < 2 ? 100 : 150)));
+/** Starts a compaction, and resolves at some moment of it. */
+async function beginCompaction(client: Client, round: number): Promise<void> {
+  await client.compact((await client.list(prefix('kill/'))).revision);
+  await new Promise((resolve) => setTimeout(resolve, (round * 53) % 150));
 }
 
 /** Starts a defragmentation, and resolves at the moment in which it creates or replaces this name. */

@@ -1,4 +1,4 @@
-import { DowngradeRequest_DowngradeAction as Action, KV, Maintenance, StatusCode } from '@conclave/protocol';
+import { KV, Maintenance } from '@conclave/protocol';
 import { type RawClient, within } from '@conclave/testkit';
 import type { Crossings } from '../../../packages/server/test/index-check.ts';
 import { checkStoredIndex } from '../crash/stored-index.ts';
@@ -134,13 +134,15 @@ export class Lane implements AsyncDisposable {
   }
 
   async #load(images: Image[]): Promise<void> {
+    if (this.#lives % 2 === 0) {
+      await this.#writeBallast();
+      await this.#subject.convertAgain?.();
+    }
     const clients = this.#subject.clients();
-    if (this.#lives % 2 === 0) await this.#writeBallast(clients[0]!);
     const load = this.#ledger.write(clients);
     // The result is awaited below. Until then, a rejection must not count as unhandled.
     load.catch(() => {});
     const defragmenting = this.#lives % 4 === 1 ? clients.map((client) => this.#defragment(client)) : [];
-    const converting = this.#lives % 2 === 0 ? [this.#convert(clients[0]!)] : [];
     for (let cut = 0; cut < cutsPerLife; cut++) {
       if (cut % 2 === 1) this.#subject.disturb();
       // The first cut follows the first step, when the log has little more than the entries of the start.
@@ -153,7 +155,7 @@ export class Lane implements AsyncDisposable {
     }
     this.#ledger.stop();
     await this.#subject.kill();
-    await within('the writers end after the kill', Promise.all([load, ...defragmenting, ...converting]), 60_000);
+    await within('the writers end after the kill', Promise.all([load, ...defragmenting]), 60_000);
     for (const { connection } of clients) connection.close();
   }
 
@@ -163,20 +165,13 @@ export class Lane implements AsyncDisposable {
   }
 
   /** Writes two versions of so many keys that a compaction and a conversion take several commits. Nothing depends on the answers. */
-  async #writeBallast(client: RawClient): Promise<void> {
+  async #writeBallast(): Promise<void> {
+    const clients = this.#subject.clients();
     for (let txn = 0; txn < 20; txn++) {
       const success = Array.from({ length: 128 }, (_, at) => ({ requestPut: { key: Buffer.from(`~ballast/${txn % 10}/${at}`) } }));
-      await client.unary(KV.methods.txn, { success });
+      await clients[0]!.unary(KV.methods.txn, { success });
     }
-  }
-
-  /** Begins and cancels downgrades, so that the members convert their data in both directions, until the member is killed. */
-  async #convert(client: RawClient): Promise<void> {
-    for (let action: number = Action.ENABLE; ; action = action === Action.ENABLE ? Action.CANCEL : Action.ENABLE) {
-      const { code } = await client.unary(Maintenance.methods.downgrade, { action, version: '3.7.0-format1' });
-      if (code === StatusCode.UNAVAILABLE) return;
-      await pause(Math.random() * 400);
-    }
+    for (const { connection } of clients) connection.close();
   }
 
   async #seenAfterKill(): Promise<Bounds> {

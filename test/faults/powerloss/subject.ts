@@ -4,6 +4,7 @@ import { Maintenance } from '@conclave/protocol';
 import { eventually, launchCluster, launchServer, type ProcessCluster, RawClient, type RunningProcess } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
+import { returnToFormat1 } from '../crash/format-1.ts';
 
 const transport = grpcTransport({ runtime: systemRuntime() });
 
@@ -18,6 +19,8 @@ export interface Subject extends AsyncDisposable {
   /** Starts on the current data. Resolves when all members serve. */
   start(): Promise<void>;
   kill(): Promise<void>;
+  /** Restarts on the same data in format 1, so that a conversion begins. Only a single server can. */
+  convertAgain?(): Promise<void>;
   /** Starts a disturbance that leads to snapshot transfers under load. Returns before it ends. */
   disturb(): void;
   /** True if a member has received a snapshot. */
@@ -51,6 +54,12 @@ export class LoneServer implements Subject {
 
   async kill(): Promise<void> {
     await this.#server?.kill();
+  }
+
+  async convertAgain(): Promise<void> {
+    await this.kill();
+    await returnToFormat1(this.dataDirs[0]!, 'powerloss');
+    await this.start();
   }
 
   readonly hasInstalled = false;

@@ -162,7 +162,7 @@ async function maintenance(tour: Tour): Promise<void> {
   await tour.call('maintenance/hash', {}, { varies: ['hash'] });
   await tour.call('maintenance/hashkv');
   await tour.call('maintenance/transfer-leadership', { targetID: leader });
-  await tour.call('maintenance/downgrade', { action: 'VALIDATE', version: '2.0' });
+  await tour.call('maintenance/downgrade', { action: 'VALIDATE', version: '2' });
   const { status, body } = await ask(tour.urlOf('maintenance/snapshot'), {});
   const lines = body.trimEnd().split('\n');
   const file = Buffer.concat(lines.map((line) => Buffer.from(JSON.parse(line).result?.blob ?? '', 'base64')));

@@ -1,7 +1,7 @@
 import { on, once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
-import { eventually, freePort } from '@conclave/testkit';
+import { freePort } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { WebSocket } from 'ws';
 import { gatewayPaths } from '../../../packages/server/src/http/gateway-paths.ts';
@@ -35,13 +35,11 @@ test('the tour of the gateway visits every path', () => {
   expect(Object.keys(gatewayPaths).filter((path) => !visited.has(path))).toEqual([]);
 });
 
-test('/version and its metric follow a downgrade', async () => {
+test('/version and its metric name the cluster version', async () => {
   await using server = await startOurs();
   const url = server.clientUrl;
   expect((await ask(`${url}/version`)).body).toBe('{"etcdserver":"3.7.0","etcdcluster":"3.7.0","storage":"3.7.0"}');
-  await ask(`${url}/v3/maintenance/downgrade`, { action: 'ENABLE', version: '3.6' });
-  await eventually('the lower version', async () => (await ask(`${url}/version`)).body.includes('"etcdcluster":"3.6.0"'));
-  expect((await Scrape.of(url)).sum('etcd_cluster_version', { cluster_version: '3.6' })).toBe(1);
+  expect((await Scrape.of(url)).sum('etcd_cluster_version', { cluster_version: '3.7' })).toBe(1);
 });
 
 for (const { version, title, isSkipped, start } of httpTargets) {

@@ -5,7 +5,6 @@ import { join } from 'node:path';
 import { startServer, verifyBackup } from '@conclave/server';
 import { ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
-import { silentLog } from '@conclave/wire';
 import { expect, test } from 'vitest';
 import { inProcess, type RunOptions } from './conclave.ts';
 import { refuse } from './refuse.ts';
@@ -138,27 +137,11 @@ onEveryTarget('the commands for administration', (target) => {
   });
 });
 
-test('a downgrade shows in the status, the doctor and the log, and each refusal names the next step', async () => {
-  const lines: string[] = [];
-  const log = { ...silentLog, info: (_: object, message: string) => void lines.push(message) };
-  await using server = await startServer({ listen: 'http://127.0.0.1:0', log });
+test('a downgrade of Conclave is refused with the way to roll back', async () => {
+  await using server = await startServer({ listen: 'http://127.0.0.1:0' });
   const run = (line: string) => inProcess([...line.split(' '), '--timeout', '60s'], { url: server.endpoints.join() }).ended;
+  expect(await run('members downgrade 3.7.0-format1 --yes')).toMatchObject(failed(2, 'Conclave has no downgrade'));
   expect((await run('members downgrade --cancel --yes')).stdout).toContain('No downgrade was in progress.');
-  expect(await run('members downgrade format1 --yes')).toMatchObject(failed(2, '3.7.0-format1'));
-  expect((await run('members downgrade 3.7.0-format1 --yes')).stdout).toContain('every member has converted');
-  expect(lines.join()).toMatch(/a downgrade is in progress.*ready for the older release/);
-  expect((await run('status')).stdout).toMatch(/downgrade to 3.7.0-format1 is in progress.*STORAGE.*default .* 3.7.0-format1/s);
-  const versions = { storageVersion: '3.7.0-format1', downgradeVersion: '3.7.0-format1' };
-  expect(JSON.parse((await run('status --json')).stdout)).toMatchObject({ members: [versions] });
-  expect((await run('doctor')).stdout).toContain('a downgrade is in progress');
-  expect(await run('members downgrade 3.7.0-format1 --yes')).toMatchObject(failed(1, '--cancel'));
-  expect((await run('members downgrade --cancel --yes')).stdout).toContain('The downgrade is cancelled.');
-});
-
-test('a downgrade of a cluster that was never upgraded says that none is needed', async () => {
-  await using server = await startServer({ listen: 'http://127.0.0.1:0', entryVersion: 3 });
-  const { ended } = inProcess(['members', 'downgrade', '3.7.0-format1', '--dry-run', '--timeout', '60s'], { url: server.endpoints.join() });
-  expect(await ended).toMatchObject(failed(1, 'needs no downgrade'));
 });
 
 test('certs issues certificates within the life of their authority, and never overwrites one', async () => {

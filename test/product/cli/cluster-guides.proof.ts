@@ -22,7 +22,7 @@ conclave() {
 }
 conclave-server() {
   case $1 in
-    verify | restore | downgrade) node "${serverScript()}" "$@" ;;
+    verify | restore) node "${serverScript()}" "$@" ;;
     *) node "${serverScript()}" "$@" >> log 2>&1 & echo $! >> pids ;;
   esac
 }`;
@@ -137,7 +137,7 @@ test('the backups guide saves, verifies and restores', async () => {
   await run(`ln -s '${etcd.dataDir}' /var/lib/etcd\n${fromEtcd}test -d data/member`);
 });
 
-test('the upkeep guide examines, compacts, defragments, disarms and downgrades', async () => {
+test('the upkeep guide examines, compacts, defragments and disarms', async () => {
   await using server = await launchServer();
   const { block, run } = await guide('upkeep', { CONCLAVE_URL: server.address });
   await using client = await connect(server.address, { deadlineMs: 60_000 });
@@ -146,11 +146,4 @@ test('the upkeep guide examines, compacts, defragments, disarms and downgrades',
   expect(await run(block('conclave compact'))).toContain('begins at revision 501');
   expect(await run(block('conclave defrag'))).toMatch(/AFTER\ndefault /);
   expect(await run(block('alarms disarm'))).toContain('No alarm is raised.');
-  await run(block('downgrade 3.7.0-format1'));
-  expect((await client.maintenance.at(server.address).status()).storageVersion).toBe('3.7.0-format1');
-  await run(block('downgrade --cancel'));
-  await client.roles.add('possible-again');
-  await server.stop();
-  const linked = `mkdir /var/lib/conclave; ln -s '${server.dataDir}' /var/lib/conclave/data`;
-  expect(await run(`${linked}\n${block('conclave-server downgrade')}`)).toContain('has data format 1');
 });

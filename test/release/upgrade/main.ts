@@ -46,8 +46,6 @@ const patienceMs = 60_000;
 const catchUpEntries = 20;
 const compareMs = 300;
 
-const format1 = '3.7.0-format1';
-
 function say({ name }: Pick<Release, 'name'>, line: string): void {
   process.stdout.write(`${name}: ${line}\n`);
 }
@@ -63,13 +61,6 @@ function run({ script }: Release, ...args: readonly string[]): Promise<string> {
 
 async function untilFormat2({ name, dataDir }: ClusterMember): Promise<void> {
   await eventually(`${name} has format 2`, () => readFileSync(join(dataDir, 'FORMAT'), 'utf8').endsWith('2\n'), patienceMs);
-}
-
-/** Checks that an older release refuses the data of a stopped member. */
-async function checkRefused(old: Release, { dataDir }: ClusterMember): Promise<void> {
-  const anyPort = 'http://127.0.0.1:0';
-  const urls = ['listen-client-urls', 'advertise-client-urls', 'listen-peer-urls'].map((flag) => `--${flag}=${anyPort}`);
-  assert.match(await run(old, `--data-dir=${dataDir}`, ...urls), /^1 .*has format 2/s);
 }
 
 /** Checks the rows of a stopped member against its sums. A start would silently accept sums that it cannot find or takes for void. */
@@ -132,7 +123,7 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
     return seen;
   };
   const before = await everything();
-  // Older releases have no backups, another hash, and no command that leads back to them.
+  // Older releases have no backups, and another hash.
   const isRecent = old.entryVersion === 3;
   const sums = async (): Promise<unknown[]> => [(await ok(call(Maintenance.methods.hashKv, {}))).hash, await backupOf(member)];
   const oldSums = isRecent ? await sums() : undefined;
@@ -152,16 +143,10 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
     writeFileSync(file, oldSums[1] as Buffer);
     assert.match(await run(current, 'verify', file), /^0 /);
     assert.deepEqual(await restored(file, join(scratch.path, 'from-backup')), oldSums[1]);
-    await member[end]();
-    await checkRefused(old, member);
-    assert.match(await run(current, 'downgrade', member.dataDir), /^0 /);
-    release = old;
-    await member.restart();
-    assert.deepEqual([await everything(), await sums()], [before, oldSums]);
   }
   await ok(call(Maintenance.methods.alarm, { ...alarm, action: AlarmRequest_AlarmAction.DEACTIVATE }));
   await ok(call(KV.methods.put, { key: keys[0]!, lease: id }));
-  say(old, `after a ${end}, its data opens with equal keys, history, leases, members and alarms${isRecent ? ', and returns' : ''}`);
+  say(old, `after a ${end}, its data opens with equal keys, history, leases, members and alarms`);
 }
 
 /**
@@ -189,7 +174,6 @@ async function alternate(old: Release): Promise<void> {
     const before = await content();
     await member[end]();
     if (withSums.includes(release.name)) checkSums(member);
-    if (next.entryVersion < release.entryVersion) assert.match(await run(current, 'downgrade', member.dataDir), /^0 /);
     release = next;
     await member.restart();
     assert.deepEqual(await content(), before);
@@ -331,25 +315,7 @@ async function upgradeCluster(old: Release, third: Release): Promise<void> {
     for (const member of cluster.members) await untilFormat2(member);
     say(old, 'three members upgraded without an alarm, and a user was added');
 
-    if (isOlder) {
-      await ok(a.call(Maintenance.methods.defragment, {}, patienceMs));
-      await rollout.replace(b, current, 'stop', async () => {
-        await checkRefused(old, b);
-        assert.match(await run(current, 'downgrade', b.dataDir), /^1 .*must agree/);
-      });
-      const target = old.entryVersion === 3 ? format1 : '3.6.0';
-      await client.maintenance.enableDowngrade(target);
-      for (const member of cluster.members) {
-        await eventually(`${member.name} is ready`, async () => (await member.status())?.storageVersion === target, patienceMs);
-      }
-      await rollout.replace(b, old, 'kill', async () => assert.match(await run(current, 'downgrade', b.dataDir), /^0 /));
-      await rollout.replaceBySnapshot(c, third, a);
-      await rollout.compareUnder(a);
-      await rollout.replace(a, old, 'kill');
-      await rollout.compareUnder(b);
-      await rollout.checkWrites();
-      say(old, 'three members downgraded again');
-    } else {
+    if (!isOlder) {
       await rollout.replaceBySnapshot(b, old, a);
       await rollout.compareUnder(b);
     }
@@ -374,7 +340,7 @@ async function prove(commits: string): Promise<void> {
   }
   if (!isSample) await openData(old, 'stop');
   await openData(old, 'kill');
-  if (isSample ? recent.includes(commits) : old.entryVersion >= 3) await alternate(old);
+  if (isSample ? recent.includes(commits) : old.entryVersion === current.entryVersion) await alternate(old);
   if (!isSample || commits === neighbours) await upgradeCluster(old, third ?? old);
 }
 

@@ -6,7 +6,7 @@ import { randomOf } from '../plan.ts';
 import type { World } from '../world/world.ts';
 
 /** Probability of a crash after a commit that leaves this work unfinished. Deferred rows need no aim: most crashes meet them. */
-const crashChances: Partial<Record<IndexStage, number>> = { 'half a batch': 0.1, 'conversion to 2': 0.3, 'conversion to 1': 0.05 };
+const crashChances: Partial<Record<IndexStage, number>> = { 'half a batch': 0.1, 'conversion to 2': 0.3 };
 /** Aimed crashes of one member for each kind of work. More would leave the other faults no running cluster. */
 const crashesMax = 2;
 

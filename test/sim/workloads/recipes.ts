@@ -1,5 +1,4 @@
 import { LivenessCheck } from '../checks/liveness.ts';
-import { formatChangesCheck } from '../faults/format-changes.ts';
 import { lateHoldersCheck } from '../faults/late-holders.ts';
 import type { World } from '../world/world.ts';
 import { barrierCheck, latchCheck } from './barrier.ts';
@@ -27,6 +26,5 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   queue: (world) => new QueueCheck(world),
   schedule: (world) => new ScheduleCheck(world),
   'late-holders': lateHoldersCheck,
-  'format-changes': formatChangesCheck,
   liveness: (world) => new LivenessCheck(world),
 };

@@ -9,15 +9,13 @@ const nextStep =
 
 export const downgrade: Command<{ version?: string; cancel?: boolean }> = {
   name: 'downgrade',
-  summary: 'Prepare the cluster for a downgrade, or cancel one',
-  details: [
-    'Take a backup first. For conclave-server, 3.6 stands for its releases without TLS and users, and 3.7.0-format1 for those of data format 1. etcd 3.4 has no downgrade.',
-  ],
+  summary: 'Prepare a cluster of etcd for a downgrade, or cancel one',
+  details: ['Take a backup first. etcd 3.4 has no downgrade. Conclave needs none for its previous release, and refuses it.'],
   examples: [
-    ['Check whether a downgrade is possible', 'conclave members downgrade 3.7.0-format1 --dry-run'],
+    ['Check whether a downgrade is possible', 'conclave members downgrade 3.6 --dry-run'],
     ['End a downgrade early', 'conclave members downgrade --cancel'],
   ],
-  arguments: { '[version]': 'Version to go back to, such as 3.7.0-format1' },
+  arguments: { '[version]': 'Version to go back to, such as 3.6' },
   options: { '--cancel': 'End a downgrade that has begun', ...confirmOptions },
   async run({ version, cancel = false }, cli) {
     if ((version === undefined) !== cancel) throw new Failure('usage', 'pass either a version or --cancel');
@@ -27,23 +25,11 @@ export const downgrade: Command<{ version?: string; cancel?: boolean }> = {
       const { code = '', message } = error as { code?: string; message: string };
       if (code === 'unimplemented') throw new Failure('failed', 'this store has no downgrade, which came with etcd 3.5');
       const reason = message.replace(/^etcdserver: /, '');
-      if (code === 'not-capable') {
-        throw new Failure(
-          'failed',
-          `${reason}: the cluster still runs as the older release, because not every member has started with the newer one`,
-          'It needs no downgrade to this version: restart the upgraded members with the older release, one at a time.',
-        );
-      }
       if (code === 'downgrade-in-progress') {
         throw new Failure('failed', reason, nextStep, 'To end it early, run "conclave members downgrade --cancel".');
       }
       if (!code.startsWith('downgrade-version')) throw error;
-      throw new Failure(
-        'usage',
-        reason,
-        'For conclave-server, name 3.7.0-format1 for its releases of data format 1, or 3.6 for the older ones without TLS and users.',
-        'For etcd, name the minor version before that of the members, which "conclave status" shows.',
-      );
+      throw new Failure('usage', reason, 'For etcd, name the minor version before that of the members, which "conclave status" shows.');
     }
   },
 };
@@ -60,7 +46,7 @@ async function begin(version: string, cli: Context): Promise<void> {
       error.outcome === 'unknown' ? await maintenance.validateDowngrade(version, cli.request).catch((now) => now.code) : undefined;
     if (check !== 'downgrade-in-progress') throw error;
   });
-  // A version with a suffix has the minor version of the members.
+  // 0.8.0 accepts a version with a suffix, which has the minor version of the members.
   const reported = version.includes('-format') ? version : `${version.split('.', 2).join('.')}.`;
   for (const member of members) {
     const late = new Failure(

@@ -43,11 +43,7 @@ function view(cluster: ClusterStatus, cli: Context): View {
   const header = ['MEMBER', 'ROLE', 'ADDRESS', ...(hasReleases ? ['RELEASE'] : []), 'VERSION', 'STORAGE', 'LAG', 'SIZE', 'LATENCY'];
   const rows = members.map((member) => rowOf(member, hasReleases));
   const history = compactRevision === '0' ? ', never compacted' : compactRevision === null ? '' : `, history from ${compactRevision}`;
-  // Takes the highest target, because a member of the older release knows no `-format` targets, and reports a lower one.
-  const target = members
-    .flatMap(({ downgradeVersion }) => downgradeVersion ?? [])
-    .sort()
-    .at(-1);
+  const [target] = members.flatMap(({ downgradeVersion }) => downgradeVersion ?? []);
   const isPair = machines.length > 0 && members.filter(({ role }) => role !== 'learner').length === 2;
   return [
     paragraph([tinted(verdicts[health].tone, health), `: ${reasonOf(cluster)}`]),
@@ -56,6 +52,7 @@ function view(cluster: ClusterStatus, cli: Context): View {
       paragraph([
         tinted('warn', `A downgrade to ${target} is in progress.`),
         ' A member is ready for the older release once its STORAGE shows that version.',
+        ' Conclave after 0.8.0 never gets there: run "conclave members downgrade --cancel".',
       ]),
     members.length > 0 && ['', table(header, rows)],
     members.some(({ error }) => error !== null) && '',

@@ -6,6 +6,7 @@ import {
   etcdClusterVersion,
   MemberPublication,
   StatusCode,
+  wireErrors,
 } from '@conclave/protocol';
 import { StatusError, sleep } from '@conclave/wire';
 import { lastFormat1Version } from '../apply/entry.ts';
@@ -14,14 +15,15 @@ import type { ClusterMember } from '../membership/member-table.ts';
 import { refusal } from '../refusal.ts';
 import { headerNow } from './header.ts';
 import type { ServedMember } from './member.ts';
-import { propose, settleClusterVersion } from './propose.ts';
-import type { Caller } from './route.ts';
+import { settleClusterVersion } from './propose.ts';
 
-/** Clients know only etcd's version numbers, so the minor version before ours stands for the releases of entry version 2. */
-const targetVersion = `${minorOf(etcdClusterVersion, 1)}.0`;
+/** Targets of a downgrade that 0.8.0 began: to entry version 2, and to entry version 3. */
+const targetVersion = '3.6.0';
+const format1Target = '3.7.0-format1';
 
-/** Stands for the releases of entry version 3. As a prerelease, it lies between the two versions. */
-export const format1Target: string = `${etcdClusterVersion}-format1`;
+const versionPattern = /^\d+\.\d+(?:\.\d+(?:-[\da-z.-]*)?(?:\+[\da-z.-]*)?)?$/i;
+const remedy =
+  'Conclave has no downgrade. To roll back to 0.8.0, restart one member at a time with it. Only 0.8.0 can convert the data for 0.1.0';
 
 /** A cancellation waits this many times this many milliseconds for the members to publish their versions again. */
 const polls = 100;
@@ -29,47 +31,38 @@ const pollMs = 20;
 
 export interface ShownVersions {
   readonly cluster: string;
-  /** The target of a downgrade once the previous release can open this member's data. */
+  /** Never the target of a downgrade, which would say that an older release can open this member's data. */
   readonly storage: string;
   readonly downgradeInfo: DowngradeInfo;
 }
 
 /** Returns the versions for Status and `/version`. */
-export function shownVersions(member: Pick<ServedMember, 'memberTable' | 'isDowngradeDurable'>): ShownVersions {
+export function shownVersions(member: Pick<ServedMember, 'memberTable'>): ShownVersions {
   const enabled = isDowngrading(member.memberTable);
   const keepsMinor = member.memberTable.list().some((each) => isMarked(each) && each.entryVersion === lastFormat1Version);
   const target = keepsMinor ? format1Target : targetVersion;
   return {
     cluster: enabled && !keepsMinor ? targetVersion : etcdClusterVersion,
-    storage: enabled && member.isDowngradeDurable() ? target : etcdClusterVersion,
+    storage: etcdClusterVersion,
     downgradeInfo: { enabled, targetVersion: enabled ? target : '' },
   };
 }
 
-/** Validates, enables or cancels a downgrade. Answers with the cluster version before the request, as etcd does. */
-export async function serveDowngrade(
-  member: ServedMember,
-  { action, version }: DowngradeRequest,
-  caller: Caller,
-): Promise<DowngradeResponse> {
-  if (action !== Action.VALIDATE && action !== Action.ENABLE && action !== Action.CANCEL) {
-    throw new StatusError(StatusCode.UNKNOWN, 'etcdserver: unknown method');
+/** Cancels a downgrade that 0.8.0 began, and refuses every target. Answers with the cluster version before the request, as etcd does. */
+export async function serveDowngrade(member: ServedMember, { action, version }: DowngradeRequest): Promise<DowngradeResponse> {
+  if (action === Action.VALIDATE || action === Action.ENABLE) {
+    if (!versionPattern.test(version)) throw refusal('downgrade-version-format');
+    const { code, message } = wireErrors['downgrade-version-invalid'];
+    throw new StatusError(code, `${message}; ${remedy}`);
   }
-  const wanted = action === Action.CANCEL ? undefined : minorOf(version);
+  if (action !== Action.CANCEL) throw new StatusError(StatusCode.UNKNOWN, 'etcdserver: unknown method');
   await settleClusterVersion(member);
   const { cluster } = shownVersions(member);
-  if (action === Action.CANCEL) {
-    await cancel(member);
-  } else {
-    const kind = version === format1Target ? 'formatDowngrade' : 'downgrade';
-    if (kind === 'downgrade' && wanted !== minorOf(cluster, 1)) throw refusal('downgrade-version-invalid');
-    member.applier.checkDowngrade(kind);
-    if (action === Action.ENABLE) await propose(member, kind, new Uint8Array(0), caller);
-  }
-  return { header: headerNow(member), version: minorOf(cluster) };
+  await cancel(member);
+  return { header: headerNow(member), version: cluster.split('.', 2).join('.') };
 }
 
-/** Removes the members' marks with entries that the previous release applies too. Succeeds without a downgrade, as in etcd. */
+/** Removes the members' marks. Succeeds without a downgrade, as in etcd. */
 async function cancel(member: ServedMember): Promise<void> {
   const { memberTable, replica, runtime } = member;
   const heldBack = memberTable.list().filter(isMarked);
@@ -79,15 +72,4 @@ async function cancel(member: ServedMember): Promise<void> {
   const isAwaited = ({ id, entryVersion }: ClusterMember): boolean =>
     memberTable.get(id)?.entryVersion === entryVersion && (id === member.memberId || member.connectedSince(id) !== undefined);
   for (let poll = 0; poll < polls && heldBack.some(isAwaited); poll++) await sleep(runtime, pollMs);
-}
-
-/**
- * Returns `major.minor` of a version, `before` minor versions earlier.
- *
- * @throws StatusError `downgrade-version-format`
- */
-function minorOf(version: string, before = 0): string {
-  const parts = /^(\d+)\.(\d+)(?:\.\d+(?:-[\da-z.-]*)?(?:\+[\da-z.-]*)?)?$/i.exec(version);
-  if (parts === null) throw refusal('downgrade-version-format');
-  return `${Number(parts[1])}.${Number(parts[2]) - before}`;
 }

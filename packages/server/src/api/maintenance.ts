@@ -35,7 +35,7 @@ export function maintenanceRoutes(member: ServedMember, bind: RouteBinder): Serv
     hashKv: bind.unary(hashKv, (request, _caller, call) => serveHashKv(member, request, call)),
     snapshot: bind.streaming(snapshot, (stream) => backups.snapshot(stream), { learnerServes: true }),
     moveLeader: bind.unary(moveLeader, ({ targetId }) => serveMoveLeader(member, targetId)),
-    downgrade: bind.unary(downgrade, (request, caller) => serveDowngrade(member, request, caller)),
+    downgrade: bind.unary(downgrade, (request) => serveDowngrade(member, request)),
   };
 }
 

@@ -41,7 +41,7 @@ export interface ServedMember {
     | 'onCall'
   >;
   readonly mvcc: Pick<Mvcc, 'revision' | 'range' | 'rangeParts' | 'hashKv'>;
-  readonly applier: Pick<Applier, 'readTxn' | 'betweenEntries' | 'alarms' | 'allows' | 'auth' | 'permissions' | 'checkDowngrade'>;
+  readonly applier: Pick<Applier, 'readTxn' | 'betweenEntries' | 'alarms' | 'allows' | 'auth' | 'permissions'>;
   readonly leases: Pick<LeaseTable, 'has' | 'ids' | 'keysOf' | 'ttlSeconds'>;
   readonly watches: Pick<WatchHub, 'open'>;
   readonly access: Access;
@@ -67,8 +67,6 @@ export interface ServedMember {
   compactionDone(): Promise<void>;
   /** Returns the unused part of the database file to the file system. Rejects with StatusError. */
   defragment(): Promise<void>;
-  /** Whether a downgrade is on this member's disk, so that the previous release can open its data. */
-  isDowngradeDurable(): boolean;
   readonly limits: ServiceLimits;
 }
 

@@ -215,7 +215,6 @@ class World {
       stateView: () => store.view(),
       databaseSize: () => store.size(),
       isOutOfRoom: () => this.isOutOfRoom,
-      isDowngradeDurable: () => false,
       defragment: () => Promise.resolve(),
       compactionDone: () =>
         new Promise((resolve) => {

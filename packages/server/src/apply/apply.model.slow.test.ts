@@ -23,6 +23,7 @@ import { grpcTransport } from '@conclave/wire/grpc-client';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { decoded } from '../../test/decoded-result.ts';
+import { checkIndex } from '../../test/index-check.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import type { KvEvent } from '../mvcc/event.ts';
@@ -492,7 +493,7 @@ const command = fc.oneof(
   { weight: 4, arbitrary: range.map((r) => ({ do: 'range' as const, r })) },
   { weight: 1, arbitrary: fc.integer({ min: -12, max: 1 }).map((offset) => ({ do: 'events' as const, offset })) },
   { weight: 3, arbitrary: fc.integer({ min: 1, max: 3 }).map((rows) => ({ do: 'compactStep' as const, rows })) },
-  { weight: 1, arbitrary: fc.constantFrom(1 as const, 2 as const, 2 as const).map((format) => ({ do: 'format' as const, format })) },
+  { weight: 1, arbitrary: fc.constant({ do: 'format' as const }) },
   { weight: 2, arbitrary: fc.constant({ do: 'indexStep' as const }) },
   {
     weight: 1,
@@ -565,7 +566,7 @@ class Run {
         this.member.applier.compactStep(command.rows);
         return;
       case 'format':
-        return this.member.applier.maintain(() => this.member.mvcc.index.setFormat(command.format, revision));
+        return this.member.applier.maintain(() => this.member.mvcc.index.raiseFormat(revision));
       case 'indexStep':
         return this.#indexStep();
       case 'flush':
@@ -615,7 +616,7 @@ class Run {
     const { applier, mvcc } = this.member;
     applier.maintain(() => {
       mvcc.index.writeDeferred();
-      mvcc.index.convert(mvcc.isCompacted);
+      mvcc.index.convert();
     });
   }
 
@@ -662,15 +663,14 @@ class Run {
   /** Checks that storage has only readable rows once compaction is finished. */
   async #checkCompacted(): Promise<void> {
     const hash = await this.other.mvcc.hashKv(0, patient);
-    this.member.mvcc.index.setFormat(1, this.model.revision);
-    while (!this.member.applier.compactStep(2) || this.member.mvcc.index.format === 2) this.#indexStep();
+    const { index } = this.member.mvcc;
+    while (!this.member.applier.compactStep(2) || index.isConverting || index.watermark <= this.model.revision) this.#indexStep();
     expect(await this.member.mvcc.hashKv(0, patient)).toEqual(hash);
     const start = Math.max(0, this.model.compacted);
     const later = this.model.events.slice(start).flat().length;
     const kept = [...(this.model.snapshots[start]?.values() ?? [])].filter((kv) => kv.modRevision < start).length;
     expect([...this.member.store.scan('log', new Uint8Array(0), undefined)].length).toBe(later + kept);
-    const past = new Set(this.model.events.slice(start).flatMap((events, at) => events.map((e) => `${at} ${e.kv.key}`))).size;
-    expect([...this.member.store.scan('past', new Uint8Array(0), undefined)].length).toBe(past + kept);
+    checkIndex(this.member.store);
   }
 }
 

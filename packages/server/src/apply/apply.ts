@@ -45,7 +45,7 @@ import type { Store } from '../storage/backend/store.ts';
 import { AlarmTable, hasDiskMark } from './alarm-table.ts';
 import { holds, RangeCondition } from './compare.ts';
 import { DeleteLimit } from './delete-limit.ts';
-import { checkDowngrade, type DowngradeKind, enableDowngrade } from './downgrade.ts';
+import { type DowngradeKind, enableDowngrade } from './downgrade.ts';
 import {
   EntryFormatError,
   entryVersion,
@@ -290,11 +290,6 @@ export class Applier {
   /** Returns whether all members can apply entries of this kind. If not, it must not be proposed. */
   allows(kind: RequestKind): boolean {
     return versionOf(kind) <= Math.min(this.#members.clusterVersion?.entryVersion ?? firstEntryVersion, this.#entryVersion);
-  }
-
-  /** Checks that the older release could run this cluster. @throws StatusError as {@link checkDowngrade} */
-  checkDowngrade(kind: DowngradeKind): void {
-    checkDowngrade(this.#store, this.#members, kind);
   }
 
   /** Whether a key was put since the start, and since an alarm was last raised or cleared. */

@@ -20,7 +20,7 @@ const targets: Readonly<Record<DowngradeKind, number>> = { downgrade: 2, formatD
  * @throws StatusError `downgrade-in-progress`, `cluster-version-unavailable`, `not-capable` (an upgrade has not ended), or
  * FAILED_PRECONDITION with the obstacle
  */
-export function checkDowngrade(store: Store, members: MemberTable, kind: DowngradeKind): ClusterVersion {
+function checkDowngrade(store: Store, members: MemberTable, kind: DowngradeKind): ClusterVersion {
   const targetEntryVersion = targets[kind];
   const current = members.clusterVersion;
   if (isDowngrading(members)) throw refusal('downgrade-in-progress');
@@ -32,7 +32,8 @@ export function checkDowngrade(store: Store, members: MemberTable, kind: Downgra
 }
 
 /**
- * Lowers the cluster version, and that of every member, so that no leader of either release raises it again.
+ * Applies a downgrade, which only 0.8.0 and earlier propose. Lowers the cluster version, and that of every member, so that no leader
+ * raises it again.
  *
  * @throws as {@link checkDowngrade}
  */

@@ -56,7 +56,8 @@ const kinds = {
  * Determines the type of the request message: a PutRequest for `put`, and so on. `memberAdd` has a MemberAddition, which includes
  * the id that the receiving member has chosen; `memberPublish` has a MemberPublication. `auth/auth-changes.ts` describes
  * `authChange`; `authLogin` has the SHA-256 digest of a simple token.
- * `downgrade` and `formatDowngrade` have no message. `diskAlarm` has the AlarmRequest of a member whose disk is full.
+ * `downgrade` and `formatDowngrade` have no message, and only 0.8.0 and earlier propose them.
+ * `diskAlarm` has the AlarmRequest of a member whose disk is full.
  * `lease/checkpoint.ts` describes `leaseCheckpoint`.
  */
 export type RequestKind = keyof typeof kinds;

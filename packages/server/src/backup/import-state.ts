@@ -31,8 +31,8 @@ export async function importState(database: EtcdDatabase, store: Store, options:
     await endBatch();
   }
   const keys = new KeyIndex(store);
-  keys.setFormat(format, 0);
-  keys.convert(true);
+  if (format === 2) keys.raiseFormat(0);
+  keys.convert();
   let revision = 0;
   for await (const batch of database.history()) {
     for (const row of batch) {

@@ -1,4 +1,3 @@
-import { downgradeDataDir } from '../member/downgrade-data-dir.ts';
 import { type BackupStatus, type RestoredMember, type RestoreOptions, restoreBackup, verifyBackup } from '../member/restore.ts';
 import { salvageLines } from '../member/salvage-report.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
@@ -63,25 +62,20 @@ const commands = {
     help: 'Creates the data directory of one member of a new cluster.\nFILE is a backup of Conclave or etcd, or the data directory of a stopped member of Conclave.',
   },
   verify: { flags: Object.values(verifyFlags), help: 'Checks a backup, and prints its hash, revision, total keys and total size.' },
-  downgrade: {
-    flags: [],
-    help: 'Returns the data directory of a stopped member to format 1, which older releases open.\nDATA_DIR is that directory. The members of a larger cluster must have agreed to a downgrade before.',
-  },
 } as const;
 
-type CommandName = 'restore' | 'verify' | 'downgrade';
+type CommandName = 'restore' | 'verify';
 
 type BackupCommand =
   | { readonly kind: 'restore'; readonly file: string; readonly options: RestoreOptions }
   | { readonly kind: 'verify'; readonly file: string; readonly skipHashCheck: boolean; readonly format: Format }
-  | { readonly kind: 'downgrade'; readonly file: string }
   | { readonly kind: 'help' };
 
 export function isBackupCommand(name: string | undefined): name is CommandName {
-  return name === 'restore' || name === 'verify' || name === 'downgrade';
+  return name === 'restore' || name === 'verify';
 }
 
-/** Runs `conclave-server restore`, `verify` or `downgrade`. Returns the exit code, and the text for stdout if it is 0, or else for stderr. */
+/** Runs `conclave-server restore` or `verify`. Returns the exit code, and the text for stdout if it is 0, or else for stderr. */
 export async function runBackupCommand(
   name: CommandName,
   argv: readonly string[],
@@ -105,12 +99,7 @@ export function parseBackupCommand(name: CommandName, argv: readonly string[]): 
   const given = readArguments(flags, ['help', 'h'], rest);
   if (given.switches.size > 0) return { kind: 'help' };
   const [file] = files;
-  if (file === undefined || files.length > 1)
-    throw new UsageError(
-      2,
-      `${name} needs exactly one ${name === 'downgrade' ? 'data directory' : 'file'}, got ${files.join(', ') || 'none'}`,
-    );
-  if (name === 'downgrade') return { kind: name, file };
+  if (file === undefined || files.length > 1) throw new UsageError(2, `${name} needs exactly one file, got ${files.join(', ') || 'none'}`);
   return name === 'restore'
     ? { kind: name, file, options: restoreOptionsOf(given) }
     : { kind: name, file, ...valuesOf(verifyFlags, given) };
@@ -140,11 +129,7 @@ function restoreOptionsOf(given: Pick<GivenFlags, 'values'>): RestoreOptions {
 
 async function run(name: CommandName, command: BackupCommand): Promise<string> {
   if (command.kind === 'help') {
-    return `Usage: conclave-server ${name} ${name === 'downgrade' ? 'DATA_DIR' : 'FILE'} [flags]\n\n${commands[name].help}\n\n${flagsHelp(commands[name].flags)}`;
-  }
-  if (command.kind === 'downgrade') {
-    const size = sizeText(await downgradeDataDir(command.file));
-    return `${command.file} has data format 1, and takes ${size} of the quota. Start the older release on it.`;
+    return `Usage: conclave-server ${name} FILE [flags]\n\n${commands[name].help}\n\n${flagsHelp(commands[name].flags)}`;
   }
   if (command.kind === 'verify')
     return statusText(await verifyBackup(command.file, { skipHashCheck: command.skipHashCheck }), command.format);

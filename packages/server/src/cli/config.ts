@@ -139,7 +139,6 @@ export function usage(): string {
     'Usage: conclave-server [flags]',
     '       conclave-server restore FILE [flags]   create a data directory from a backup',
     '       conclave-server verify FILE [flags]    check a backup',
-    '       conclave-server downgrade DATA_DIR     return the data of a stopped member to format 1',
     '',
     'Each flag is shown with its default. It can also be set by an environment variable: --data-dir by ETCD_DATA_DIR.',
     "A flag takes precedence over its variable. etcd's other flags are ignored or refused, with a message that says why.",

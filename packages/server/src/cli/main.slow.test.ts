@@ -130,7 +130,10 @@ test.runIf(systemHas('linux'))('shuts down in order when its terminal is closed'
   await logged('ready to serve client requests');
   terminal.kill('SIGKILL');
   await logged('"msg":"received signal; shutting down","signal":"SIGHUP"');
-  await eventually('the data dir is free', async () => (await run(['downgrade', join(folder, 'd')]).ended) === 0);
+  await eventually(
+    'the data dir is free',
+    async () => (await run(['restore', join(folder, 'd'), `--data-dir=${join(folder, 'restored')}`]).ended) === 0,
+  );
   expect(readFileSync(log, 'utf8')).not.toContain('"level":"error"');
 });
 

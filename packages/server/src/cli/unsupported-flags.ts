@@ -53,7 +53,7 @@ export const unsupportedFlags: readonly UnsupportedFlags[] = [
   ignored('Use --log-level instead.', { debug: 'boolean', 'log-package-levels': 'text' }),
   ignored('Use --log-outputs instead.', { 'log-output': 'text' }),
   ignored('Use --snapshot-catchup-entries instead.', { 'experimental-snapshot-catch-up-entries': 'count' }),
-  ignored('To run an older release, enable a downgrade.', { 'next-cluster-version-compatible': 'boolean' }),
+  ignored('The previous release opens the data as it is.', { 'next-cluster-version-compatible': 'boolean' }),
   ignored('etcd ignores it too.', {
     'cluster-active-size': 'switch',
     'cluster-remove-delay': 'switch',

@@ -1,4 +1,4 @@
-import { AlarmRequest_AlarmAction, AlarmType, Cluster, DowngradeRequest_DowngradeAction, KV, Maintenance } from '@conclave/protocol';
+import { AlarmRequest_AlarmAction, AlarmType, Cluster, KV, Maintenance } from '@conclave/protocol';
 import { SimulatedDisk } from '@conclave/testing/simulation';
 import { afterEach, beforeEach, describe, expect, it } from 'vitest';
 import { urlOf, VirtualCluster } from '../../test/virtual-cluster.ts';
@@ -207,48 +207,6 @@ describe('a cluster', () => {
   it('refuses a new member with the configuration of another cluster', async () => {
     await world.start(['a', 'b', 'c']);
     await expect(world.start(['d'])).rejects.toThrow('member count is unequal');
-  });
-});
-
-describe('a downgrade', () => {
-  const { downgrade, status } = Maintenance.methods;
-  const names = ['a', 'b', 'c'];
-  const validate = { action: DowngradeRequest_DowngradeAction.VALIDATE, version: '3.6' };
-  const enable = { ...validate, action: DowngradeRequest_DowngradeAction.ENABLE };
-  const cancel = { action: DowngradeRequest_DowngradeAction.CANCEL };
-  const older = 2;
-  const isEnabled = async (): Promise<boolean | undefined> => (await world.ask('a', status, {})).downgradeInfo?.enabled;
-
-  async function restart(name: string, entryVersion: number): Promise<void> {
-    if (world.servers.has(name)) await world.stop(name);
-    await world.start([name], () => ({ ...world.onDisk(name), entryVersion }));
-    await world.runtime.advance(6000);
-  }
-
-  beforeEach(() => world.start(names, (name) => world.onDisk(name)));
-
-  it('survives restarts, lets members of the previous release start, and ends with the last of them', async () => {
-    await world.ask(world.follower, downgrade, enable);
-    for (const name of names) await restart(name, newestEntryVersion);
-    for (const name of names) {
-      expect(await world.ask(name, status, {})).toMatchObject({ storageVersion: '3.6.0', downgradeInfo: { enabled: true } });
-      await restart(name, older);
-    }
-    expect(await isEnabled()).toBe(false);
-  });
-
-  it('that is cancelled raises the version only when all members run this release again', async () => {
-    await world.ask('a', downgrade, enable);
-    await world.ask('b', downgrade, cancel);
-    await world.ask('c', downgrade, enable);
-    await world.stop('c');
-    await world.ask('a', downgrade, cancel);
-    expect(await isEnabled()).toBe(false);
-    await restart('c', older);
-    expect(await world.call('a', downgrade, validate)).toBe('not capable');
-    await restart('c', newestEntryVersion);
-    expect(await world.call('a', downgrade, validate)).toMatchObject({ version: '3.7' });
-    await expect(restart('c', older)).rejects.toThrow('this program knows 2');
   });
 });
 

@@ -1,6 +1,7 @@
 import { DowngradeRequest_DowngradeAction as Action, KV, Maintenance } from '@conclave/protocol';
 import { captureWarnings } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, it } from 'vitest';
+import { beginDowngrade } from '../../test/begin-downgrade.ts';
 import { VirtualCluster } from '../../test/virtual-cluster.ts';
 import { storedFormat } from '../mvcc/format-converter.ts';
 import { isPointer } from '../mvcc/head-row.ts';
@@ -13,7 +14,6 @@ class MarkedBackend extends MemoryBackend {
   mark = 1;
   isMarkWritable = true;
   freeBytes = Number.POSITIVE_INFINITY;
-  commitMs = 0;
   violations = 0;
   /** Formats of the snapshots that were installed. */
   readonly installed: number[] = [];
@@ -24,7 +24,6 @@ class MarkedBackend extends MemoryBackend {
   }
 
   override async commit(changes: Changes): Promise<void> {
-    if (this.commitMs > 0) await new Promise<void>((resolve) => world.runtime.timer(this.commitMs, resolve));
     await super.commit(changes);
     this.#check();
     const isInstalling = this.get('meta', Buffer.from('restoration')) !== undefined;
@@ -46,7 +45,6 @@ class MarkedBackend extends MemoryBackend {
 
 const names = ['a', 'b', 'c'];
 const keys = 40;
-const format1 = '3.7.0-format1';
 const { downgrade, status, hashKv } = Maintenance.methods;
 
 let world: VirtualCluster;
@@ -92,14 +90,6 @@ async function formats(): Promise<string> {
   }
   expect(hashes.size).toBe(1);
   return names.map((name) => `${backends[name]!.mark}/${backends[name]!.rowFormat}`).join(' ');
-}
-
-async function untilReady(name: string, version: string): Promise<void> {
-  for (let waitedMs = 0; (await world.ask(name, status, {})).storageVersion !== version; waitedMs++) {
-    expect(waitedMs).toBeLessThan(10_000);
-    await world.runtime.advance(1);
-  }
-  expect([backends[name]!.mark, backends[name]!.rowFormat]).toEqual([1, 1]);
 }
 
 describe('an upgrade', () => {
@@ -166,53 +156,44 @@ describe('an upgrade', () => {
   });
 });
 
-describe.each([
-  { version: '3.6.0', entryVersion: 2 },
-  { version: format1, entryVersion: 3 },
-])('a downgrade to $version', ({ version, entryVersion }) => {
-  const enable = (): Promise<unknown> => world.ask(world.leader, downgrade, { action: Action.ENABLE, version });
+it.each(['3.6', '3.7.0-format1', '0.8.0'])('refuses a downgrade to %s, and says how to roll back', async (version) => {
+  await start(names);
+  for (const action of [Action.VALIDATE, Action.ENABLE])
+    expect(await world.call('a', downgrade, { action, version })).toMatch(/^invalid downgrade target version; .* roll back to 0\.8\.0/);
+  expect((await world.ask('a', status, {})).downgradeInfo?.enabled).toBe(false);
+});
 
+describe.each([
+  { kind: 'downgrade', targetVersion: '3.6.0' },
+  { kind: 'formatDowngrade', targetVersion: '3.7.0-format1' },
+] as const)('a downgrade to $targetVersion that 0.8.0 began', ({ kind, targetVersion }) => {
   beforeEach(async () => {
     await start(names);
     await write();
     await world.runtime.advance(7000);
   });
 
-  it('is reported when the data has format 1, and ends with the last older member', async () => {
-    await enable();
-    for (const name of names) await untilReady(name, version);
-    expect((await world.ask('a', status, {})).downgradeInfo).toEqual({ enabled: true, targetVersion: version });
-    for (const name of names) await restart(name, entryVersion);
-    expect(await formats()).toBe('1/1 1/1 1/1');
+  it('converts nothing, is never reported as reached, and outlasts restarts until it is cancelled', async () => {
+    await beginDowngrade(world, kind);
+    await restart('a');
+    expect(await formats()).toBe('2/2 2/2 2/2');
+    for (const name of names)
+      expect(await world.ask(name, status, {})).toMatchObject({ storageVersion: '3.7.0', downgradeInfo: { enabled: true, targetVersion } });
+    await world.ask('a', downgrade, { action: Action.CANCEL });
     expect((await world.ask('a', status, {})).downgradeInfo?.enabled).toBe(false);
+    await world.runtime.advance(7000);
+    await expect(restart('a', 3)).rejects.toThrow('this program knows 3');
+    await start(['a']);
   });
 
-  it('continues after a restart in the middle of the conversion', async () => {
-    const { follower } = world;
-    await enable();
-    await world.runtime.advance(10);
-    await world.stop(follower);
-    expect(backends[follower]!.rowFormat).toBe(2);
-    await start([follower]);
-    await untilReady(follower, version);
-  });
-
-  it('sends a snapshot only when its rows are converted', async () => {
+  it('does not keep a snapshot from a member that is behind', async () => {
     const { follower } = world;
     await world.stop(follower);
+    await beginDowngrade(world, kind);
     await write();
     await world.runtime.advance(7000);
-    backends[world.leader]!.commitMs = 100;
-    await enable();
     await start([follower]);
-    expect(backends[follower]!.installed).toEqual([1]);
-    await untilReady(follower, version);
-  });
-
-  it.each([10, 1000])('returns to format 2 if it is cancelled after %d ms', async (afterMs) => {
-    await enable();
-    await world.runtime.advance(afterMs);
-    await world.ask('a', downgrade, { action: Action.CANCEL });
     expect(await formats()).toBe('2/2 2/2 2/2');
+    expect(backends[follower]!.installed).toEqual([2]);
   });
 });

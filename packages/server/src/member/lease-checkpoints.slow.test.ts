@@ -1,6 +1,7 @@
-import { AlarmRequest_AlarmAction, AlarmType, DowngradeRequest_DowngradeAction, KV, Lease, Maintenance } from '@conclave/protocol';
+import { AlarmRequest_AlarmAction, AlarmType, KV, Lease, Maintenance } from '@conclave/protocol';
 import { SimulatedDisk } from '@conclave/testing/simulation';
 import { afterEach, beforeEach, describe, expect, it } from 'vitest';
+import { beginDowngrade } from '../../test/begin-downgrade.ts';
 import { VirtualCluster } from '../../test/virtual-cluster.ts';
 import type { ServerOptions } from './server-options.ts';
 
@@ -158,7 +159,7 @@ describe('a lease of 10 s', () => {
   it('loses its checkpoint in a downgrade, after which renewals clear none', async () => {
     await grant(1n);
     await world.runtime.advance(8000);
-    await world.ask(world.leader, Maintenance.methods.downgrade, { action: DowngradeRequest_DowngradeAction.ENABLE, version: '3.6' });
+    await beginDowngrade(world, 'downgrade');
     const before = await lastIndex();
     expect(await renew(1n)).toBe(10);
     expect(await lastIndex()).toBe(before);

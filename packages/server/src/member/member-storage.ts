@@ -3,8 +3,7 @@ import { dirname, join } from 'node:path';
 import type { Runtime } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
 import { storedTerm } from '../apply/apply.ts';
-import { formatAt } from '../apply/entry.ts';
-import { confStateFrom, lowestId, storedClusterVersion } from '../membership/member-table.ts';
+import { confStateFrom, lowestId } from '../membership/member-table.ts';
 import { checkIndex } from '../mvcc/check-index.ts';
 import { Compaction } from '../mvcc/compaction.ts';
 import { type DataFormat, storedFormat } from '../mvcc/format-converter.ts';
@@ -100,7 +99,7 @@ async function inMemory(options: MemberStorageOptions): Promise<MemberStorage> {
   const identity = await options.founder();
   const { clusterId } = identity;
   const storage = new SnapshotMemory(clusterId);
-  const formatMark = new FormatMark(noFile, () => hasOnlyFormat1(store));
+  const formatMark = new FormatMark(noFile);
   const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage, ...snapshotRules(options, formatMark) });
   return {
     identity,
@@ -196,7 +195,7 @@ async function openInPlace(options: MemberStorageOptions, place: Place, backend:
   try {
     const { identity, snapshot } = recovered;
     const { clusterId } = identity;
-    const formatMark: FormatMark = new FormatMark(place.setFormat, () => hasOnlyFormat1(store));
+    const formatMark = new FormatMark(place.setFormat);
     const rules = snapshotRules(options, formatMark);
     const files = await SnapshotFiles.open(disk, snapshotPath, clusterId, appliedIndex, snapshot);
     if (restoration !== undefined) checkRestorable(restoration, snapshot, files);
@@ -246,25 +245,16 @@ function checkRestorable({ index, from }: Restoration, snapshot: RecoveredWal['s
 function snapshotRules(
   { ports, runtime }: MemberStorageOptions,
   formatMark: FormatMark,
-): Pick<StateSnapshotsOptions, 'summarize' | 'batchBytes' | 'beforeSend' | 'beforeInstall' | 'checkRows'> {
+): Pick<StateSnapshotsOptions, 'summarize' | 'batchBytes' | 'beforeInstall' | 'checkRows'> {
   return {
     summarize,
     checkRows: (state) => inTurns(runtime, checkIndex(state)),
     // As many as apply commits at a time.
     batchBytes: ports.bounds?.flushBytes ?? defaultBounds.flushBytes,
-    beforeSend(state) {
-      const allowed = formatAt(storedClusterVersion(state)?.entryVersion ?? 0);
-      if (storedFormat(state) > allowed) throw new Error('a downgrade has begun, and the rows are not converted yet');
-    },
     async beforeInstall(meta) {
       if (storedFormat(meta) === 2) await formatMark.raise();
     },
   };
-}
-
-/** A snapshot that is being installed may have either format. */
-function hasOnlyFormat1(store: BufferedStore): boolean {
-  return store.isReadable && storedFormat(store) === 1;
 }
 
 const noFile = (): Promise<void> => Promise.resolve();

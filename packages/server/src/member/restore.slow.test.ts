@@ -84,9 +84,7 @@ test('a bump raises the revision and compacts there, and outlasts a restart and 
   await expect(client.get('kept', { revision: revision - 1 })).rejects.toMatchObject({ code: 'compacted' });
   await writeFile(again, client.maintenance.at(server.name).snapshot());
   expect(await verifyBackup(again)).toMatchObject({ revision });
-  await expect(client.maintenance.validateDowngrade('3.6')).rejects.toThrow('write any key first');
   expect((await client.put('next', 'write')).revision).toBe(BigInt(revision + 1));
-  expect(await client.maintenance.validateDowngrade('3.6')).toBe('3.7');
   const second = await restoreBackup(again, { dataDir: join(dir.path, 'bumped again'), bumpRevision: 0 });
   expect(second.revision).toBe(revision);
   // All three have the same URLs and token.

@@ -123,7 +123,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     leases,
     fatal,
     snapshots: {
-      open: () => formatKeeper.prepareSnapshot().then(() => snapshots.open()),
+      // The receiver then has few rows to index.
+      open: () => indexer.drain().then(() => snapshots.open()),
       receive: (snapshot, id) => snapshots.receive(snapshot, id),
       restore: (snapshot) => snapshots.restore(snapshot),
     },
@@ -161,13 +162,12 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   applier.onCompaction(() => compactor.wake());
   compactor.wake();
   indexer.start({
-    hurryCompaction: () => compactor.hurry(),
     defragment: () => (store.canDefragment ? defragmenter.run() : Promise.resolve()),
   });
   const scrubber = new Scrubber({ runtime, store, fatal, alarms: applier.alarms });
   const intervalMs = settings.corruptCheckMs;
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, scrubber, intervalMs });
-  const versionKeeper = new VersionKeeper({ runtime, members, store, formatKeeper, replica });
+  const versionKeeper = new VersionKeeper({ runtime, members, formatKeeper, replica });
   const budgetBytes = options.isInMemory ? Math.min(quotaBytes, heapShare * getHeapStatistics().heap_size_limit) : quotaBytes;
   const startTrimmer = (): HistoryTrimmer => {
     const inherited = new InheritedHistory({ store, applier, members, mvcc });
@@ -237,7 +237,6 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     isOutOfRoom: () => room.isShort && room.mayWait,
     versionKeeper,
     indexer,
-    isDowngradeDurable: () => versionKeeper.isDowngradeDurable,
     canDefragment: store.canDefragment,
     defragment: () => defragmenter.run(),
     compactionDone: () => compactor.done(),

@@ -143,7 +143,7 @@ export class MemberTable {
   }
 }
 
-export function storedClusterVersion(state: Pick<Store, 'get'>): ClusterVersion | undefined {
+function storedClusterVersion(state: Pick<Store, 'get'>): ClusterVersion | undefined {
   const row = state.get('meta', clusterVersionRow);
   return row === undefined ? undefined : ClusterVersion.decode(new Uint8Array(row));
 }

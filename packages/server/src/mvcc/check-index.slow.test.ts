@@ -34,8 +34,8 @@ class Member {
   constructor(format: DataFormat, deferredChanges = 100_000) {
     this.#deferredChanges = deferredChanges;
     this.open();
-    this.mvcc.index.setFormat(format, 1);
-    this.mvcc.index.convert(true);
+    if (format === 2) this.mvcc.index.raiseFormat(1);
+    this.mvcc.index.convert();
     for (const id of [1n, -2n]) new LeaseTable(this.store).grant(id, 10);
   }
 
@@ -105,7 +105,7 @@ class Member {
 /** Commits after each of many random steps. */
 async function history(seed: number, steps: number, onCommit?: (member: Member) => void): Promise<Member> {
   const random = new Random(seed);
-  const format = (): DataFormat => random.pick([1, 2, 2]);
+  const format = (): DataFormat => random.pick([1, 1, 2]);
   const member = new Member(format(), random.pick([2, 20, 1_500, 100_000]));
   // Lease 3 does not exist, as may happen in a backup of etcd.
   const change = () => ({ key: random.pick(keys), lease: random.below(3) === 0 ? undefined : random.pick([0n, 0n, 1n, -2n, 3n]) });
@@ -113,10 +113,10 @@ async function history(seed: number, steps: number, onCommit?: (member: Member) 
     [random.pick([10, 40]), () => member.write(...Array.from({ length: random.pick([1, 1, 2, 4]) }, change))],
     [random.pick([30, 150]), (mvcc) => mvcc.compactStep(1 + random.below(4))],
     [random.pick([5, 40]), (mvcc) => mvcc.index.writeDeferred()],
-    [random.pick([5, 30]), (mvcc) => mvcc.index.convert(mvcc.isCompacted)],
+    [random.pick([5, 30]), (mvcc) => mvcc.index.convert()],
     [3, (mvcc) => mvcc.revision - 3 > Math.max(0, mvcc.compactRevision) && mvcc.compact(mvcc.revision - random.below(4))],
     [random.pick([2, 10]), () => member.open()],
-    [2, (mvcc) => mvcc.index.setFormat(format(), mvcc.revision)],
+    [2, (mvcc) => mvcc.index.raiseFormat(mvcc.revision)],
     [random.pick([0, 0, 1]), () => member.restore(format(), random.pick([0, 1_000]))],
   ];
   const weighted = actions.flatMap(([weight, action]) => Array.from({ length: weight }, () => action));

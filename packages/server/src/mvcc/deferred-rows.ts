@@ -153,12 +153,6 @@ export class DeferredRows implements Tables {
     this.#store.put('meta', watermarkKey, logKey(revision, 0));
   }
 
-  /** Writes all rows and removes the watermark. Nothing may be deferred afterwards. */
-  end(): void {
-    while (!this.isEmpty) this.write(Number.POSITIVE_INFINITY);
-    this.#store.delete('meta', watermarkKey);
-  }
-
   /** Writes the first rows of a span, and returns true if these were all. */
   #writeSpan(span: Span, maxRows: number): boolean {
     this.#unpaidWeight = 0;

@@ -2,36 +2,34 @@ import { StateCorruptionError } from '../storage/backend/state-corruption-error.
 import type { Store } from '../storage/backend/store.ts';
 import { type DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
 import { encodePointer, type Head, isPointer, readHead } from './head-row.ts';
-import { pastKey, pastSubOf, pastValue } from './row.ts';
-import { kvOf } from './versions.ts';
+import { pastKey, pastSubOf } from './row.ts';
 
 /** Layout of the tables `head` and `past`. DESIGN.md describes both. */
 export type DataFormat = 1 | 2;
 
-/** Returns the format of a state. It is 2 from the first row of that format until the last one is converted back. */
+/** Returns the format of a state. It is 2 from the first row of that format on. */
 export function storedFormat(state: Pick<Tables, 'get'>): DataFormat {
   return storedWatermark(state) === undefined ? 1 : 2;
 }
 
-/** A conversion of the stored rows of `head` to a format. `from` is the next key; undefined when all are converted. */
-interface Conversion {
-  readonly format: DataFormat;
-  readonly from: Uint8Array | undefined;
-}
-
+/** Has the format that the conversion leads to, a zero, and the next key. */
 const conversionRow = new TextEncoder().encode('conversion');
+const lowestKey = new Uint8Array(0);
 /** Bytes of KeyValues after which a step of a conversion ends. */
 const stepBytes = 1 << 20;
 
 /** Stores or deletes a row of `head`, and returns its bytes. */
 type StoreHead = (key: Uint8Array, row: Uint8Array | undefined) => number;
 
-/** Converts the stored rows of the key index between the formats in steps, and stores how far it has come. */
+/** Converts the stored rows of the key index to format 2 in steps, and stores how far it has come. */
 export class FormatConverter {
   readonly #store: Store;
   readonly #stepRows: number;
   readonly #storeHead: StoreHead;
-  #conversion: Conversion | undefined;
+  /** Next key to convert; undefined if all rows have one format. */
+  #from: Uint8Array | undefined;
+  /** Whether the store records a conversion to format 1, which 0.8.0 began. */
+  #isBackward = false;
 
   constructor(store: Store, stepRows: number, storeHead: StoreHead) {
     this.#store = store;
@@ -39,19 +37,30 @@ export class FormatConverter {
     this.#storeHead = storeHead;
   }
 
-  /** Undefined if all rows have one format. */
-  get conversion(): Conversion | undefined {
-    return this.#conversion;
+  get isConverting(): boolean {
+    return this.#from !== undefined;
   }
 
-  /** Continues the conversion that the store has recorded, if any. */
+  /** Continues the conversion that the store has recorded, if any. One to format 1 is undone from the first key on. */
   reload(): void {
     const row = this.#store.get('meta', conversionRow);
-    this.#conversion = row && { format: row[0] as DataFormat, from: row.length > 1 ? new Uint8Array(row.subarray(2)) : undefined };
+    this.#isBackward = row?.[0] === 1;
+    this.#from = this.#isBackward ? lowestKey : row && new Uint8Array(row.subarray(2));
   }
 
-  /** Converts the stored rows of `head` from a key on, and returns their number and the key at which to continue. */
-  convertFrom(from: Uint8Array, format: DataFormat, deferred: DeferredRows): { rows: number; next: Uint8Array | undefined } {
+  begin(): void {
+    this.#moveTo(lowestKey);
+  }
+
+  /** Must be called before a pointer is stored. Otherwise 0.8.0 could continue its conversion behind that row, and leave it in format 1. */
+  turnForward(): void {
+    if (this.#isBackward) this.begin();
+  }
+
+  /** Converts the next stored rows of `head`, and returns their number. */
+  step(deferred: DeferredRows): number {
+    const from = this.#from;
+    if (from === undefined) return 0;
     const store = this.#store;
     const rows: { key: Uint8Array; head: Head }[] = [];
     let next: Uint8Array | undefined;
@@ -63,23 +72,14 @@ export class FormatConverter {
         break;
       }
       // A deferred change replaces the row anyway, and counts on the row of `past` that the stored version has.
-      if (isPointer(value) === (format === 2) || deferred.heads.get(key) !== undefined) continue;
+      if (isPointer(value) || deferred.heads.get(key) !== undefined) continue;
       const head = readHead(value);
-      const kv = kvOf(store, head);
-      bytes += kv.length;
-      rows.push({ key: new Uint8Array(key), head: format === 2 ? head : { ...head, kv } });
+      bytes += value.length;
+      rows.push({ key: new Uint8Array(key), head });
     }
-    for (const { key, head } of rows) {
-      if (format === 1) this.storeWhole(key, head);
-      else this.#storePointer(key, head);
-    }
-    return { rows: rows.length, next };
-  }
-
-  /** Stores the live version of a key in format 1, and returns its bytes. */
-  storeWhole(key: Uint8Array, head: Head): number {
-    this.#store.put('past', pastKey(key, head.main), pastValue(head.sub, false));
-    return this.#storeHead(key, new Uint8Array(kvOf(this.#store, head)));
+    for (const { key, head } of rows) this.#storePointer(key, head);
+    this.#moveTo(next);
+    return rows.length;
   }
 
   /** Replaces the rows that the live version of a key has in format 1. */
@@ -91,10 +91,10 @@ export class FormatConverter {
     this.#store.delete('past', row);
   }
 
-  setConversion(conversion: Conversion | undefined): void {
-    this.#conversion = conversion;
-    if (conversion === undefined) this.#store.delete('meta', conversionRow);
-    else if (conversion.from === undefined) this.#store.put('meta', conversionRow, Uint8Array.of(conversion.format));
-    else this.#store.put('meta', conversionRow, Buffer.concat([Uint8Array.of(conversion.format, 0), conversion.from]));
+  #moveTo(from: Uint8Array | undefined): void {
+    this.#from = from;
+    this.#isBackward = false;
+    if (from === undefined) this.#store.delete('meta', conversionRow);
+    else this.#store.put('meta', conversionRow, Buffer.concat([Uint8Array.of(2, 0), from]));
   }
 }

@@ -54,8 +54,8 @@ function open(bounds: Partial<StoreBounds> = {}, format: DataFormat = 2) {
   const backend = new CountingBackend();
   const store = new BufferedStore({ backend, runtime: new VirtualRuntime(), fatal: (cause) => expect.fail(cause.message), bounds });
   const mvcc = new Mvcc(store);
-  mvcc.index.setFormat(format, 1);
-  mvcc.index.convert(true);
+  if (format === 2) mvcc.index.raiseFormat(1);
+  mvcc.index.convert();
   /** Puts a value under the keys from `from` to before `to`, or deletes them. */
   const write = (from: number, to: number, value?: string): void => {
     const txn = mvcc.begin();
@@ -105,8 +105,8 @@ describe('a range that is read from memory', () => {
       for (const one of steps) {
         if ('span' in one) write(...one.span, one.value);
         if ('format' in one) {
-          mvcc.index.setFormat(one.format, mvcc.revision);
-          mvcc.index.convert(mvcc.isCompacted);
+          if (one.format === 2) mvcc.index.raiseFormat(mvcc.revision);
+          mvcc.index.convert();
           await commit();
         }
         if (!('request' in one)) continue;

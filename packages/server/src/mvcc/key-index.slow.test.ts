@@ -3,6 +3,7 @@ import { repetitions } from '@conclave/testkit';
 import type { Runtime } from '@conclave/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
+import { checkIndex as checkRows } from '../../test/index-check.ts';
 import type { Changes, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
@@ -65,8 +66,8 @@ class Member {
   constructor(format: DataFormat, deferredChanges: number) {
     this.#deferredChanges = deferredChanges;
     this.#open();
-    this.mvcc.index.setFormat(format, 1);
-    this.mvcc.index.convert(true);
+    if (format === 2) this.mvcc.index.raiseFormat(1);
+    this.mvcc.index.convert();
   }
 
   /** Applies changes in one revision: a value to put, or the end of a range to delete. */
@@ -95,10 +96,10 @@ class Member {
   /** Finishes all background work. */
   settle(): void {
     const { mvcc } = this;
-    for (let steps = 0; !mvcc.compactStep(5) || mvcc.index.convertsTo !== undefined || mvcc.index.watermark <= mvcc.revision; steps++) {
+    for (let steps = 0; !mvcc.compactStep(5) || mvcc.index.isConverting || mvcc.index.watermark <= mvcc.revision; steps++) {
       if (steps > 100_000) expect.fail('the background work does not end');
       mvcc.index.writeDeferred();
-      mvcc.index.convert(mvcc.isCompacted);
+      mvcc.index.convert();
     }
   }
 
@@ -131,14 +132,14 @@ describe('format 2, beside a member in format 1', () => {
     { weight: 2, arbitrary: fc.record({ compactBehind: fc.nat(6) }) },
     { weight: 4, arbitrary: fc.record({ work: fc.constantFrom('compact', 'compact', 'write', 'convert'), times }) },
     { weight: 3, arbitrary: fc.constant({ crash: true }) },
-    fc.record({ format: fc.constantFrom<DataFormat>(1, 2, 2, 2) }),
+    fc.constant({ raise: true }),
   );
   type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
   async function run(step: Step, member: Member, plain: Member): Promise<void> {
     const { mvcc } = member;
     if ('crash' in step) await member.crash();
-    if ('format' in step) mvcc.index.setFormat(step.format, mvcc.revision);
+    if ('raise' in step) mvcc.index.raiseFormat(mvcc.revision);
     if ('compactBehind' in step && mvcc.revision - step.compactBehind > Math.max(0, mvcc.compactRevision)) {
       for (const one of [member, plain]) one.mvcc.compact(mvcc.revision - step.compactBehind);
     }
@@ -146,7 +147,7 @@ describe('format 2, beside a member in format 1', () => {
       if ('changes' in step) for (const one of [member, plain]) one.write(...step.changes);
       else if (step.work === 'compact') mvcc.compactStep(1 + (step.times % 4));
       else if (step.work === 'write') mvcc.index.writeDeferred();
-      else mvcc.index.convert(mvcc.isCompacted);
+      else mvcc.index.convert();
       for (const _ of checkIndex(member.store));
     }
   }
@@ -170,21 +171,28 @@ describe('format 2, beside a member in format 1', () => {
     expect(await answers(member)).toEqual(await answers(plain));
   }
 
-  it('gives the same answers after a crash at any step, and ends with the same rows in format 1', async () => {
+  it('gives the same answers after a crash at any step, and ends with the rows that its history implies', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 30, maxLength: 70 }), fc.constantFrom(2, 20, 1_500), async (steps, bound) => {
-        const member = new Member(2, bound);
-        const plain = new Member(1, bound);
-        for (const one of steps) {
-          await run(one, member, plain);
-          await compare(member, plain);
-        }
-        member.mvcc.index.setFormat(1, member.mvcc.revision);
-        for (const one of [member, plain]) one.settle();
-        for (const table of ['log', 'head', 'past'] as const) expect(member.rows(table)).toEqual(plain.rows(table));
-        expect(member.rows('meta').length).toBeLessThanOrEqual(2);
-        expect(storedFormat(member.store)).toBe(1);
-      }),
+      fc.asyncProperty(
+        fc.array(step, { minLength: 30, maxLength: 70 }),
+        fc.constantFrom(2, 20, 1_500),
+        fc.constantFrom<DataFormat>(2, 1),
+        async (steps, bound, format) => {
+          const member = new Member(format, bound);
+          const plain = new Member(1, bound);
+          for (const one of steps) {
+            await run(one, member, plain);
+            await compare(member, plain);
+          }
+          member.mvcc.index.raiseFormat(member.mvcc.revision);
+          for (const one of [member, plain]) one.settle();
+          expect(member.rows('log')).toEqual(plain.rows('log'));
+          expect(member.rows('meta').length).toBeLessThanOrEqual(3);
+          expect(storedFormat(member.store)).toBe(2);
+          await member.commit();
+          checkRows(member.backend);
+        },
+      ),
       { numRuns: Number(process.env['CONCLAVE_MODEL_RUNS'] ?? repetitions(8, 60)), seed: 1 },
     );
   });
@@ -209,10 +217,26 @@ describe('format 2, beside a member in format 1', () => {
       for (let step = 0; step < steps; step++) isDone = member.mvcc.compactStep(1);
       await member.crash();
       await compare(member, plain);
-      member.mvcc.index.setFormat(1, member.mvcc.revision);
       member.settle();
-      expect([member.rows('log'), member.rows('past')]).toEqual([plain.rows('log'), plain.rows('past')]);
+      expect(member.rows('log')).toEqual(plain.rows('log'));
+      await member.commit();
+      checkRows(member.backend);
     }
+  });
+});
+
+describe('a conversion to format 1 that 0.8.0 began', () => {
+  it.each([[1], [1, 0, 0x62]])('is no longer recorded once a pointer is stored, and is undone', async (...row) => {
+    const member = new Member(1, 1_000);
+    for (const key of ['a', 'b']) member.write({ key, value: '' });
+    member.mvcc.index.raiseFormat(member.mvcc.revision);
+    member.store.put('meta', bytes('conversion'), Uint8Array.from(row));
+    await member.crash();
+    member.write({ key: 'a', value: 'new' });
+    while (member.mvcc.index.watermark <= member.mvcc.revision) member.mvcc.index.writeDeferred();
+    expect(hex(member.store.get('meta', bytes('conversion'))!)).toBe('0200');
+    await member.commit();
+    checkRows(member.backend);
   });
 });
 
@@ -284,17 +308,6 @@ describe('deferred rows', () => {
     expect(member.mvcc.index.isBehind).toBe(true);
   });
 
-  it('do not keep a member from returning to format 1 under steady writes', () => {
-    const member = new Member(2, 262_144);
-    let put = 0;
-    for (let step = 0; member.mvcc.index.format === 2; step++) {
-      expect(step).toBeLessThan(200);
-      for (const end = put + 64; put < end; put++) member.write({ key: numbered((put * 7_919) % 1_009), value: '' });
-      if (step >= 10) member.mvcc.index.setFormat(1, member.mvcc.revision);
-      member.mvcc.index.convert(true);
-    }
-  });
-
   it('are written when scans keep passing deleted keys', async () => {
     const member = new Member(2, 100_000);
     for (let at = 0; at < 3_000; at++) member.write({ key: numbered(at), value: '' });
@@ -318,17 +331,6 @@ describe('deferred rows', () => {
     expect(member.rows('log')).toHaveLength(1);
   });
 
-  it('are all written on the way back to format 1, also those that came behind the last sweep', () => {
-    const member = new Member(2, 100_000);
-    const { index } = member.mvcc;
-    for (let at = 1; at <= 300; at++) member.write({ key: numbered(at), value: '' });
-    index.writeDeferred();
-    member.write({ key: numbered(0), value: '' });
-    index.setFormat(1, member.mvcc.revision);
-    while (index.convertsTo !== undefined) index.convert(true);
-    expect(member.rows('head')).toHaveLength(301);
-  });
-
   it('are part of a view, which stays as it was', async () => {
     const member = new Member(2, 1_000);
     for (const value of ['old', 'new']) member.write({ key: 'a', value });
@@ -344,7 +346,7 @@ describe('deferred rows', () => {
   it('leave one row in `log` and a short one in `head` for a key without history', () => {
     const member = new Member(1, 1_000);
     for (const key of ['a', 'b']) member.write({ key, value: 'x'.repeat(300) });
-    member.mvcc.index.setFormat(2, member.mvcc.revision);
+    member.mvcc.index.raiseFormat(member.mvcc.revision);
     member.write({ key: 'a', value: 'y'.repeat(300) });
     member.mvcc.compact(member.mvcc.revision);
     member.settle();

@@ -29,7 +29,6 @@ export interface KeyVersion extends Position {
 
 /** Reused for each read of `log`. */
 const wantedRow = logKey(0, 0);
-const lowestKey = new Uint8Array(0);
 const noBytes = new Uint8Array(0);
 /** Bytes of a key, and of a KeyValue, that weigh as much as a small change: in memory, and in the time of a start. */
 const keyBytesPerWeight = 128;
@@ -40,7 +39,7 @@ const crowdedRows = 64;
 const hiddenBytesPerRow = 4096;
 
 /**
- * Finds the versions of keys in `log`: keeps the tables `head` and `past` in either format. {@link FormatConverter} converts them.
+ * Finds the versions of keys in `log`: keeps the tables `head` and `past` in either format. {@link FormatConverter} converts them to format 2.
  * No answer depends on the format, or on how many rows are deferred.
  */
 export class KeyIndex {
@@ -79,7 +78,7 @@ export class KeyIndex {
 
   /** True if no row of `head` is a KeyValue. */
   get hasOnlyPointers(): boolean {
-    return this.format === 2 && this.convertsTo === undefined;
+    return this.format === 2 && !this.isConverting;
   }
 
   /** All tables, with the deferred rows. */
@@ -235,8 +234,7 @@ export class KeyIndex {
     this.#addedRows = 0;
     const rows = Math.ceil(this.stepRows / 4);
     if (this.#deferred === undefined || added === 0) return;
-    // The way back to format 1 ends only when next to nothing is deferred.
-    const debt = this.convertsTo === 1 ? rows + added : this.#deferred.debt;
+    const { debt } = this.#deferred;
     if (debt < (this.#deferred.isHeavy ? 1 : rows)) return;
     this.#deferred.write(Math.ceil(Math.min(debt, rows + added, 2 * this.stepRows)));
     if (this.isBehind) this.#onWork?.();
@@ -252,46 +250,23 @@ export class KeyIndex {
     this.#deferred?.write(this.stepRows);
   }
 
-  /**
-   * Begins to convert the rows to a format, unless they have it. `revision` is the current one. Format 2 applies at once, format 1
-   * when {@link convert} has finished.
-   */
-  setFormat(format: DataFormat, revision: number): void {
-    if (format === (this.convertsTo ?? this.format)) return;
-    if (this.#deferred === undefined) {
-      this.#deferred = this.#newDeferred(revision);
-      this.#deferred.storeWatermark(revision);
-    }
-    this.#converter.setConversion({ format, from: lowestKey });
+  /** Changes to format 2, unless the index has it. It applies at once, and {@link convert} replaces the old rows. `revision` is the current one. */
+  raiseFormat(revision: number): void {
+    if (this.#deferred !== undefined) return;
+    this.#deferred = this.#newDeferred(revision);
+    this.#deferred.storeWatermark(revision);
+    this.#converter.begin();
     this.#onWork?.();
   }
 
-  /** The format that the rows are being converted to; undefined if they have one format. */
-  get convertsTo(): DataFormat | undefined {
-    return this.#converter.conversion?.format;
+  /** True while rows of format 1 may be left in format 2. */
+  get isConverting(): boolean {
+    return this.#converter.isConverting;
   }
 
-  /**
-   * Takes a step of the conversion. Must be called between two revisions.
-   *
-   * @param isCompacted - whether all compacted rows are removed. Format 1 cannot continue a batch of format 2.
-   */
-  convert(isCompacted: boolean): void {
-    const { conversion } = this.#converter;
-    const deferred = this.#deferred;
-    if (conversion === undefined || deferred === undefined) return;
-    const { format, from } = conversion;
-    if (from !== undefined) {
-      const { rows, next } = this.#converter.convertFrom(from, format, deferred);
-      this.convertedRows += rows;
-      this.#converter.setConversion(next === undefined && format === 2 ? undefined : { format, from: next });
-      return;
-    }
-    this.writeDeferred();
-    if (!isCompacted || deferred.size > this.stepRows / 32) return;
-    deferred.end();
-    this.#deferred = undefined;
-    this.#converter.setConversion(undefined);
+  /** Takes a step of the conversion. Must be called between two revisions. */
+  convert(): void {
+    if (this.#deferred !== undefined) this.convertedRows += this.#converter.step(this.#deferred);
   }
 
   #storeHead(key: Uint8Array, row: Uint8Array | undefined): number {
@@ -302,7 +277,7 @@ export class KeyIndex {
 
   #newDeferred(watermark: number): DeferredRows {
     return new DeferredRows(this.#store, watermark, (key, row) => {
-      if (row !== undefined && this.convertsTo === 1) return this.#converter.storeWhole(key, readHead(row));
+      this.#converter.turnForward();
       return this.#storeHead(key, row && storedPointer(row));
     });
   }

@@ -137,8 +137,8 @@ class Jobs {
       fatal,
     });
     applier.onCompaction(() => this.compactor.wake());
-    applier.maintain(() => mvcc.index.setFormat(2, mvcc.revision));
-    this.indexer.start({ hurryCompaction: () => this.compactor.hurry(), defragment: () => Promise.resolve() });
+    applier.maintain(() => mvcc.index.raiseFormat(mvcc.revision));
+    this.indexer.start({ defragment: () => Promise.resolve() });
   }
 
   /** Writes revisions that each put six keys with this first byte. */
@@ -216,26 +216,6 @@ describe('a member whose database commits slowly', () => {
     }
     expect([mvcc.isCompacted, fullMs]).toEqual([true, 0]);
   });
-
-  it('removes compacted rows faster than it writes new ones during a downgrade', async () => {
-    const runtime = new VirtualRuntime();
-    const jobs = new Jobs(runtime, { deferredChanges: 4_000 });
-    const { mvcc } = jobs.state;
-    const revisions = 500;
-    jobs.write(revisions);
-    await runtime.run(jobs.indexer.drain().then(() => jobs.store.flush()));
-    const commit = jobs.backend.commit.bind(jobs.backend);
-    vi.spyOn(jobs.backend, 'commit').mockImplementation((changes) => sleep(runtime, 1_000).then(() => commit(changes)));
-    jobs.compact();
-    // The conversion extends the round of compaction at each of its steps.
-    const downgrade = jobs.indexer.setFormat(1);
-    for (let written = 0; written < revisions && !mvcc.isCompacted; written++) {
-      jobs.write(1);
-      await runtime.advance(10);
-    }
-    expect(mvcc.isCompacted).toBe(true);
-    expect(await runtime.run(downgrade)).toBe(true);
-  });
 });
 
 describe('a long read below the compact revision', () => {
@@ -274,7 +254,7 @@ describe('a snapshot that replaces the state', () => {
   it.each([
     ['a round of compaction', (jobs: Jobs) => jobs.compactor.done()],
     ['a drain', (jobs: Jobs) => jobs.indexer.drain()],
-    ['a conversion', (jobs: Jobs) => jobs.indexer.setFormat(1)],
+    ['a conversion', (jobs: Jobs) => jobs.indexer.raiseFormat()],
   ])('at any step of %s lets it end, with a right index', async (_, begin) => {
     const ahead = await sender();
     for (let ms = 0, isLate = false; !isLate; ms += 2) {

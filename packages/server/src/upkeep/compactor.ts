@@ -69,7 +69,7 @@ export class Compactor {
   }
 
   /** Removes the rows that are compacted now without waiting for more. */
-  hurry(): void {
+  #hurry(): void {
     const { compactRevision } = this.#options.mvcc;
     this.#hurriedEnd = compactRevision + 1;
     this.#beginRound(this.#hurriedEnd);
@@ -80,7 +80,7 @@ export class Compactor {
   async done(): Promise<void> {
     const { mvcc, store } = this.#options;
     if (!mvcc.isCompacted) {
-      this.hurry();
+      this.#hurry();
       await new Promise<void>((resolve) => this.#waiters.push({ revision: mvcc.compactRevision, resolve }));
     }
     await store.flush();

@@ -1,9 +1,7 @@
 import type { Runtime } from '@conclave/wire';
 import { formatAt } from '../apply/entry.ts';
 import type { MemberTable } from '../membership/member-table.ts';
-import type { DataFormat } from '../mvcc/format-converter.ts';
 import type { KeyIndex } from '../mvcc/key-index.ts';
-import { refusal } from '../refusal.ts';
 import { RetryLog } from '../retry-log.ts';
 import type { FormatMark } from '../storage/format-mark.ts';
 import type { Indexer } from './indexer.ts';
@@ -11,8 +9,8 @@ import type { Indexer } from './indexer.ts';
 export interface FormatKeeperOptions {
   readonly runtime: Runtime;
   readonly members: Pick<MemberTable, 'clusterVersion' | 'listen'>;
-  readonly index: Pick<KeyIndex, 'format' | 'convertsTo'>;
-  readonly indexer: Pick<Indexer, 'setFormat' | 'abandonUnless' | 'drain'>;
+  readonly index: Pick<KeyIndex, 'format'>;
+  readonly indexer: Pick<Indexer, 'raiseFormat'>;
   readonly mark: FormatMark;
   /** Bytes in use in the database, and free on its disk. */
   readonly usedBytes: () => number;
@@ -29,14 +27,13 @@ const reserveFactor = 4;
 const reserveBytesMax = 128 * 2 ** 20;
 
 /**
- * Keeps this member's data in the format of the cluster version. FORMAT rises before the rows are converted, and falls after they
- * are converted back, so an older release never opens rows that it would misread.
+ * Converts this member's data to format 2 once the cluster version allows it. FORMAT rises before the rows are converted, so an older
+ * release never opens rows that it would misread.
  */
 export class FormatKeeper {
   readonly #options: FormatKeeperOptions;
   readonly #retries: RetryLog;
-  /** Resolves when the data has the format that is due. Undefined while no conversion runs. */
-  #converting: Promise<void> | undefined;
+  #isConverting = false;
   #endPause: (() => void) | undefined;
   #hasWarnedOfRoom = false;
   #isStopped = false;
@@ -44,21 +41,8 @@ export class FormatKeeper {
   constructor(options: FormatKeeperOptions) {
     this.#options = options;
     this.#retries = new RetryLog(options.runtime, 'could not change the format of the data dir; retrying');
-    options.members.listen(() => this.#check());
-    this.#check();
-  }
-
-  /** Resolves once the rows and FORMAT durably have the format of the cluster version. Rejects with `server-stopped`. */
-  async settled(): Promise<void> {
-    await this.#converting;
-    if (this.#isStopped) throw refusal('server-stopped');
-  }
-
-  /** Resolves when a snapshot can be opened: every member can read the rows, and its receiver has few to index. */
-  async prepareSnapshot(): Promise<void> {
-    const { index, indexer } = this.#options;
-    if (index.format === 2 && this.#dueFormat() === 1) await this.settled();
-    await indexer.drain();
+    options.members.listen(() => void this.#convert());
+    void this.#convert();
   }
 
   /** Returns true if the rows have format 1, and converting them could fill the disk. Warns at the beginning of such a time. */
@@ -83,42 +67,34 @@ export class FormatKeeper {
     this.#endPause?.();
   }
 
-  /** Returns undefined if the data has the format of the cluster version, or if there is no such version. */
-  #dueFormat(): DataFormat | undefined {
+  #isDue(): boolean {
     const { members, index, mark } = this.#options;
-    if (members.clusterVersion === undefined || this.#isStopped) return undefined;
-    const format = formatAt(members.clusterVersion.entryVersion);
-    return mark.format === format && index.format === format && index.convertsTo !== 1 ? undefined : format;
-  }
-
-  #check(): void {
-    const { members, indexer } = this.#options;
-    // A cancelled downgrade must not grow the database any further.
-    if (members.clusterVersion !== undefined) indexer.abandonUnless(formatAt(members.clusterVersion.entryVersion));
-    this.#converting ??= this.#convert();
+    if (members.clusterVersion === undefined || this.#isStopped) return false;
+    return formatAt(members.clusterVersion.entryVersion) === 2 && !(mark.isRaised && index.format === 2);
   }
 
   async #convert(): Promise<void> {
     const { indexer, mark } = this.#options;
+    if (this.#isConverting) return;
+    this.#isConverting = true;
     // Leaves the apply or the reload that called the listener.
     await Promise.resolve();
-    for (let format = this.#dueFormat(); format !== undefined; format = this.#dueFormat()) {
+    while (this.#isDue()) {
       try {
-        if (format === 2 && this.lacksRoom()) {
+        if (this.lacksRoom()) {
           await this.#pause();
           continue;
         }
-        if (format === 2) await mark.raise();
-        const isDurable = await indexer.setFormat(format);
-        if (format === 1 && isDurable) await mark.lower();
+        await mark.raise();
+        await indexer.raiseFormat();
         this.#retries.reset();
       } catch (error) {
         if (this.#isStopped) break;
-        this.#retries.failed(error, { format });
+        this.#retries.failed(error);
         await this.#pause();
       }
     }
-    this.#converting = undefined;
+    this.#isConverting = false;
   }
 
   #pause(): Promise<void> {

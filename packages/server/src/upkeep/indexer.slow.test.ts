@@ -1,8 +1,8 @@
-import { DowngradeRequest_DowngradeAction as Action, Maintenance } from '@conclave/protocol';
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
 import { Crossings, checkIndex, indexStages, stagesOf } from '../../test/index-check.ts';
 import { WatchedMember } from '../../test/watched-member.ts';
 import { storedFormat } from '../mvcc/format-converter.ts';
+import type { StoreBounds } from '../storage/backend/buffered-store.ts';
 
 let member: WatchedMember;
 beforeEach(() => {
@@ -12,9 +12,6 @@ afterEach(async () => {
   await member.world.close();
   checkIndex(member.backend);
 });
-
-const downgrade = (action: number): Promise<unknown> =>
-  member.world.ask('a', Maintenance.methods.downgrade, { action, version: '3.7.0-format1' });
 
 describe('deferred rows', () => {
   it('wait while writes go on, and are written after five idle seconds', async () => {
@@ -61,8 +58,14 @@ describe('background work in small steps', () => {
     await member.advance(10);
   }
 
-  it('leaves a right index for a crash after each step of a sweep, a batch and both conversions', async () => {
-    await member.start(eachStep);
+  /** Restarts a member of format 1 with this release, and lets no time pass. */
+  async function upgrade(bounds: Partial<StoreBounds>): Promise<void> {
+    await member.world.stop('a');
+    await member.start(bounds, {}, 0);
+  }
+
+  it('leaves a right index for a crash after each step of a sweep, a batch and a conversion', async () => {
+    await member.start(eachStep, { entryVersion: 3 });
     const crossings = new Crossings();
     const errors: unknown[] = [];
     member.backend.onCommit = () => {
@@ -73,36 +76,20 @@ describe('background work in small steps', () => {
         errors.push(error);
       }
     };
-    for (const [action, format] of [
-      [Action.ENABLE, 1],
-      [Action.CANCEL, 2],
-    ] as const) {
-      for (let round = 0; round < 8; round++) await churn(round);
-      await downgrade(action);
-      for (let round = 0; round < 4; round++) await churn(round);
-      await member.advance(3_000);
-      expect([storedFormat(member.backend), stagesOf(member.backend)]).toEqual([format, []]);
-    }
+    for (let round = 0; round < 8; round++) await churn(round);
+    await upgrade(eachStep);
+    for (let round = 0; round < 24; round++) await churn(round);
+    await member.advance(3_000);
+    expect([storedFormat(member.backend), stagesOf(member.backend)]).toEqual([2, []]);
     expect(errors.slice(0, 1)).toEqual([]);
     for (const stage of indexStages) expect(crossings.counts[stage], stage).toBeGreaterThan(10);
   });
 
-  it('ends the conversion back under more writes than its own steps take', async () => {
-    await member.start({ deferredChanges: 4_000, flushDelayMs: 10 });
-    await member.put(20);
-    expect(storedFormat(member.backend)).toBe(2);
-    await downgrade(Action.ENABLE);
-    for (let ms = 0; ms < 100; ms++) {
-      for (let times = 0; times < 3; times++) await member.put(5, (ms * 15 + 5 * times) % 40);
-      await member.advance(1);
-    }
-    expect(storedFormat(member.backend)).toBe(1);
-  });
-
   it('pauses while the disk is full, and ends when there is room', async () => {
-    await member.start({ ...eachStep, generationBytesMax: 1 });
-    for (let round = 0; round < 8; round++) await churn(round);
-    await downgrade(Action.ENABLE);
+    await member.start(eachStep, { entryVersion: 3 });
+    await member.put(100);
+    await upgrade({ ...eachStep, generationBytesMax: 1 });
+    await member.world.runtime.runUntil(() => stagesOf(member.backend).includes('conversion to 2'));
     let makeRoom = (): void => {};
     member.backend.room = new Promise((resolve) => {
       makeRoom = resolve;
@@ -111,11 +98,11 @@ describe('background work in small steps', () => {
     const timer = vi.spyOn(member.world.runtime, 'timer');
     await member.advance(1_000);
     const fastTimers = timer.mock.calls.filter(([delayMs]) => delayMs <= 1).length;
-    const format = storedFormat(member.backend);
+    const stages = stagesOf(member.backend);
     makeRoom();
-    expect([fastTimers, format]).toEqual([0, 2]);
+    expect([fastTimers, stages]).toEqual([0, ['conversion to 2']]);
     await member.advance(3_000);
-    expect(storedFormat(member.backend)).toBe(1);
+    expect(stagesOf(member.backend)).toEqual([]);
   });
 
   it('does not show in a backup', async () => {

@@ -1,5 +1,4 @@
 import type { Applier } from '../apply/apply.ts';
-import type { DataFormat } from '../mvcc/format-converter.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import { refusal } from '../refusal.ts';
 import type { BufferedStore } from '../storage/backend/buffered-store.ts';
@@ -13,8 +12,6 @@ export interface IndexerOptions extends PacedJobOptions {
 
 /** The jobs that a conversion needs. */
 interface Neighbours {
-  /** Removes all compacted rows without delay. */
-  hurryCompaction(): void;
   defragment(): Promise<void>;
 }
 
@@ -31,7 +28,7 @@ const defragmentedRowsMin = 10_000;
 
 /**
  * Does the work on the index of keys that writes do not pay for themselves: writes deferred rows when the member is idle or somebody
- * needs them, and converts the rows to another format.
+ * needs them, and converts the rows to format 2.
  */
 export class Indexer {
   readonly #options: IndexerOptions;
@@ -43,7 +40,7 @@ export class Indexer {
   /** The revision at the last check for writes, and the time of that check. */
   #seen = { revision: -1, at: 0 };
   #waiters: Waiter[] = [];
-  #wantedFormat: DataFormat | undefined;
+  #isRaiseWanted = false;
   #isStopped = false;
 
   constructor(options: IndexerOptions) {
@@ -55,9 +52,7 @@ export class Indexer {
   start(neighbours: Neighbours): void {
     const { index } = this.#options.mvcc;
     this.#neighbours = neighbours;
-    index.onWork(() =>
-      this.#job.wake(index.isBehind || index.convertsTo !== undefined || this.#waiters.length > 0 ? stepPauseMs : this.#idleMs / 5),
-    );
+    index.onWork(() => this.#job.wake(index.isBehind || index.isConverting || this.#waiters.length > 0 ? stepPauseMs : this.#idleMs / 5));
     this.#job.wake();
   }
 
@@ -75,32 +70,20 @@ export class Indexer {
     return this.#until(() => index.watermark >= revision);
   }
 
-  /**
-   * Converts the rows to a format. Resolves with true once the state is durably in it, or with false if another is asked for first. A
-   * conversion to format 2 goes on afterwards. A snapshot that arrives later brings its own format.
-   */
-  async setFormat(format: DataFormat): Promise<boolean> {
+  /** Resolves once the state is durably in format 2. The conversion of its rows goes on afterwards. A later snapshot brings its own format. */
+  async raiseFormat(): Promise<void> {
     const { mvcc, store } = this.#options;
-    this.#wantedFormat = format;
-    const hasFormat = (): boolean => mvcc.index.format === format && mvcc.index.convertsTo !== 1;
-    await this.#until(() => this.#wantedFormat !== format || hasFormat());
-    // A conversion that ends during the flush is not durable yet.
-    const isReached = hasFormat();
+    this.#isRaiseWanted = true;
+    await this.#until(() => mvcc.index.format === 2);
     await store.flush();
-    return isReached;
-  }
-
-  /** Resolves a {@link setFormat} that waits for another format than this. */
-  abandonUnless(format: DataFormat): void {
-    if (this.#wantedFormat !== format) this.#wantedFormat = undefined;
   }
 
   /** Stops the job, and passes the deferred rows to the store, so that the next start has nothing to read again. */
   async close(): Promise<void> {
     const { runtime, mvcc, applier, store } = this.#options;
     this.stop();
-    // The store's last commit takes them all. After a very large deletion, or with their values for format 1, they may not fit into memory.
-    const isTooLarge = mvcc.index.deferredRows > store.bounds.deferredChanges || mvcc.index.convertsTo === 1;
+    // The store's last commit takes them all. After a very large deletion, they may not fit into memory.
+    const isTooLarge = mvcc.index.deferredRows > store.bounds.deferredChanges;
     if (store.isFull || store.isEntryOpen || isTooLarge) return;
     while (mvcc.index.watermark <= mvcc.revision) {
       applier.maintain(() => mvcc.index.writeDeferred());
@@ -123,19 +106,17 @@ export class Indexer {
   #step(): number | undefined {
     const { mvcc, applier } = this.#options;
     const { index } = mvcc;
-    const format = this.#waiters.length > 0 ? this.#wantedFormat : undefined;
-    if (format !== undefined && format !== (index.convertsTo ?? index.format))
-      applier.maintain(() => index.setFormat(format, mvcc.revision));
+    if (this.#isRaiseWanted && index.format === 1) applier.maintain(() => index.raiseFormat(mvcc.revision));
+    this.#isRaiseWanted = false;
     const isIdle = this.#isIdle();
     const isDeferring = index.watermark <= mvcc.revision;
     const isWriting = isDeferring && (isIdle || index.isBehind || index.watermark < this.#wantedRevision);
     if (isWriting) applier.maintain(() => index.writeDeferred());
-    if (index.convertsTo !== undefined) this.#convert();
+    if (index.isConverting) this.#convert();
     const waiters = this.#waiters;
     this.#waiters = waiters.filter(({ isDone }) => !isDone());
     for (const waiter of waiters) if (!this.#waiters.includes(waiter)) waiter.resolve();
-    if (this.#waiters.length === 0) this.#wantedFormat = undefined;
-    if (isWriting || index.convertsTo !== undefined) return stepPauseMs;
+    if (isWriting || index.isConverting) return stepPauseMs;
     return isDeferring ? this.#idleMs / 5 : undefined;
   }
 
@@ -149,13 +130,12 @@ export class Indexer {
   #convert(): void {
     const { runtime, mvcc, applier } = this.#options;
     const { index } = mvcc;
-    if (index.convertsTo === 1 && !mvcc.isCompacted) this.#neighbours?.hurryCompaction();
-    applier.maintain(() => index.convert(mvcc.isCompacted));
-    if (index.convertsTo !== undefined || index.convertedRows === 0) return;
+    applier.maintain(() => index.convert());
+    if (index.isConverting || index.convertedRows === 0) return;
     const { format, convertedRows } = index;
     index.convertedRows = 0;
     runtime.log.info({ format, keys: convertedRows }, 'converted the index of keys');
-    if (format === 1 || convertedRows < defragmentedRowsMin) return;
+    if (convertedRows < defragmentedRowsMin) return;
     this.#neighbours?.defragment().catch((err: unknown) => {
       if (this.#isStopped) return;
       const message = 'could not shrink the database after converting it; it works, but run "conclave defrag" when there is room';

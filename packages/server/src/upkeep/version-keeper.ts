@@ -3,18 +3,16 @@ import type { Runtime, Timer } from '@conclave/wire';
 import type { Applied } from '../apply/apply.ts';
 import { formatAt } from '../apply/entry.ts';
 import { agreedVersion } from '../apply/member-changes.ts';
-import { duePublication, isDowngrading, isMarked } from '../membership/downgrade-mark.ts';
+import { duePublication, isMarked } from '../membership/downgrade-mark.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { Replica } from '../replica/replica.ts';
 import { RetryLog } from '../retry-log.ts';
-import type { Store } from '../storage/backend/store.ts';
 import type { FormatKeeper } from './format-keeper.ts';
 
 export interface VersionKeeperOptions {
   readonly runtime: Runtime;
   readonly members: MemberTable;
-  readonly store: Pick<Store, 'flush'>;
-  readonly formatKeeper: Pick<FormatKeeper, 'settled' | 'lacksRoom'>;
+  readonly formatKeeper: Pick<FormatKeeper, 'lacksRoom'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose'>;
 }
 
@@ -25,8 +23,7 @@ const checkMs = 5_000;
  * Raises the cluster version, through the log, to the highest that all members support. The leader does that. New kinds of entries
  * are proposed only once all members can apply them, so a cluster can have members of two releases.
  *
- * On every member, it makes a downgrade durable, and publishes the member's own version again when a downgrade is cancelled, or
- * the disk has room for an upgrade.
+ * On every member, it publishes the member's own version again when a downgrade is cancelled, or the disk has room for an upgrade.
  */
 export class VersionKeeper {
   readonly #options: VersionKeeperOptions;
@@ -38,8 +35,6 @@ export class VersionKeeper {
   #isStopped = false;
   #own: MemberPublication | undefined;
   #isPublishing = false;
-  /** The downgrade in progress. Each has its own object, so that the flush for a cancelled one does not count for the next. */
-  #downgrade: { isDurable: boolean } | undefined;
 
   constructor(options: VersionKeeperOptions) {
     this.#options = options;
@@ -47,12 +42,6 @@ export class VersionKeeper {
     this.#decideRetries = new RetryLog(options.runtime, 'could not decide the cluster version; retrying');
     options.members.listen(() => this.#checkSoon());
     this.#arm();
-    void this.#flushDowngrade();
-  }
-
-  /** Whether the previous release can open this member's data: it has format 1, and that release would not replay the entries before the downgrade. */
-  get isDowngradeDurable(): boolean {
-    return this.#downgrade?.isDurable === true;
   }
 
   /** Publishes these attributes again whenever the member list has others. */
@@ -87,7 +76,6 @@ export class VersionKeeper {
 
   /** Checks at the end of the turn, not during the apply that changed the members. */
   #checkSoon(): void {
-    if (!isDowngrading(this.#options.members)) this.#downgrade = undefined;
     if (this.#isCheckDue) return;
     this.#isCheckDue = true;
     this.#options.runtime.endOfTurn(() => {
@@ -98,26 +86,8 @@ export class VersionKeeper {
 
   #check(): void {
     if (this.#isStopped) return;
-    void this.#flushDowngrade();
     void this.#publish();
     this.#decide();
-  }
-
-  async #flushDowngrade(): Promise<void> {
-    const { members, store, formatKeeper, runtime } = this.#options;
-    if (this.#downgrade !== undefined || !isDowngrading(members)) return;
-    const downgrade = { isDurable: false };
-    this.#downgrade = downgrade;
-    runtime.log.info({}, 'a downgrade is in progress; preparing the data for the older release');
-    // Either fails only when the member ends. The store reports a failed commit itself.
-    downgrade.isDurable = await formatKeeper
-      .settled()
-      .then(() => store.flush())
-      .then(
-        () => true,
-        () => false,
-      );
-    if (downgrade.isDurable && this.#downgrade === downgrade) runtime.log.info({}, 'the data is ready for the older release');
   }
 
   async #publish(): Promise<void> {

@@ -57,7 +57,10 @@ async function minorsOf(t: Context): Promise<readonly [string, string, string]> 
 
 /** Validates a downgrade. Repeats the call, because a new etcd takes a moment to decide on its version. */
 function validated(t: Context, version: string) {
-  return eventually(`${version} is a valid target`, async () => (await t.call(methods.downgrade, { version })).response);
+  return eventually(`${version} is a valid target`, async () => {
+    const answer = await t.call(methods.downgrade, { version });
+    return answer.message.includes('Conclave has no downgrade') ? answer : answer.response && answer;
+  }).then(({ response, message }) => response ?? assert.fail(message));
 }
 
 const downgrades: readonly Case[] = [
@@ -73,6 +76,15 @@ const downgrades: readonly Case[] = [
       }
       for (const action of [VALIDATE, ENABLE]) {
         for (const version of [current, older, '4.0']) await t.fails(methods.downgrade, { action, version }, 'downgrade-version-invalid');
+      }
+    },
+  },
+  {
+    name: 'downgrade: a target that is no version is refused',
+    since: '3.5',
+    async run(t) {
+      const [, previous] = await minorsOf(t);
+      for (const action of [VALIDATE, ENABLE]) {
         for (const version of ['', '3', `v${previous}`, `${previous}.0.0`]) {
           await t.fails(methods.downgrade, { action, version }, 'downgrade-version-format');
         }

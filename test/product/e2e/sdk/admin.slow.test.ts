@@ -148,11 +148,10 @@ onEveryTarget('administration', (target) => {
   test('validates, enables and cancels a downgrade', async () => {
     const { maintenance } = client;
     if (!isEtcd) {
-      expect(await maintenance.validateDowngrade('3.6')).toBe('3.7');
-      expect(await maintenance.enableDowngrade('3.6')).toBe('3.7');
-      await expect(maintenance.validateDowngrade('3.5')).rejects.toMatchObject({ code: 'downgrade-in-progress' });
-      expect(await maintenance.cancelDowngrade()).toBe('3.6');
-      expect(await maintenance.validateDowngrade('3.6')).toBe('3.7');
+      const refused = { code: 'downgrade-version-invalid', outcome: 'not-applied', message: expect.stringContaining('has no downgrade') };
+      await expect(maintenance.validateDowngrade('3.6')).rejects.toMatchObject(refused);
+      await expect(maintenance.enableDowngrade('3.6')).rejects.toMatchObject(refused);
+      expect(await maintenance.cancelDowngrade()).toBe('3.7');
       return;
     }
     if (target.name === 'etcd 3.4') {

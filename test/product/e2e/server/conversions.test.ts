@@ -51,3 +51,12 @@ it.each([
   expect(now.filter((row) => !row.startsWith('later ='))).toEqual(expected.now);
   expect([before, events.slice(0, -1), leases]).toEqual([expected.before, expected.events, expected.leases]);
 });
+
+it('raises FORMAT above rows of format 2, even in a start that is refused', async () => {
+  using scratch = new ScratchDir('conversions');
+  const dataDir = join(scratch.path, 'data');
+  unpack(join(testdata, 'to-format-2'), dataDir);
+  writeFileSync(join(dataDir, 'FORMAT'), 'conclave data format 1\n');
+  await expect(startServer({ dataDir, entryVersion: 3 })).rejects.toThrow('this program knows 3');
+  expect(readFileSync(join(dataDir, 'FORMAT'), 'utf8')).toBe('conclave data format 2\n');
+});

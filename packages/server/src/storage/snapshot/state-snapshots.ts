@@ -16,8 +16,6 @@ export interface StateSnapshotsOptions extends Pick<RestoreOptions, 'beforeInsta
   /** Keeps the received snapshots. */
   readonly storage: SnapshotStorage;
   readonly summarize: Summarize;
-  /** Throws if a receiver might misread this state. */
-  readonly beforeSend: (state: BackendView) => void;
   /** Rows of a snapshot are committed whenever this many bytes have accumulated. */
   readonly batchBytes: number;
 }
@@ -42,7 +40,6 @@ export class StateSnapshots implements Snapshots {
     await store.flush();
     const view = store.committed();
     try {
-      this.#options.beforeSend(view);
       const header = { ...this.#summaryOf(view), clusterId, ...(backend.scrub !== undefined && { isChecked: true as const }) };
       return new StateReader({ view, header, runtime, id: Math.floor(runtime.random() * 2 ** 32) });
     } catch (error) {
