@@ -24,7 +24,7 @@ export function runs(quick: number, long: number): { numRuns: number; seed: numb
 }
 
 /** Texts that set `globalThis.ranAsCode` if they are pasted into a program, or that break it. */
-export const codeLike: readonly string[] = [
+const codeLike: readonly string[] = [
   ...['"', "'", '`'].map((quote) => `${quote}+(globalThis.ranAsCode=1)+${quote}`),
   `\${globalThis.ranAsCode=1}`,
   '"]+(globalThis.ranAsCode=1)+["',
