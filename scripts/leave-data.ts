@@ -1,36 +1,37 @@
 /**
- * Creates the data dirs in test/product/e2e/server/testdata with the server of another checkout, to test that later releases can open them.
+ * Creates the data dirs in test/product/e2e/server/testdata with the server of an earlier commit, which it builds from the history.
  *
- *     node --conditions=@conclave/source --import tsx scripts/leave-data.ts CHECKOUT FOLDER
+ *     node --conditions=@conclave/source --import tsx scripts/leave-data.ts COMMIT FOLDER [full-disk]
  *
- * CHECKOUT must be built. FOLDER receives the data dir of a server that was shut down and that of a server that was killed, with
- * compressed files. A JSON file next to each lists the content as that server returns it.
+ * FOLDER receives the data dir of a server that was shut down and that of a server that was killed, with compressed files. A JSON
+ * file next to each lists the content as that server returns it. With `full-disk`, it also receives one whose disk was full.
  */
 import { spawn } from 'node:child_process';
-import { cpSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
-import { gzipSync } from 'node:zlib';
+import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join, resolve } from 'node:path';
 import { AlarmRequest_AlarmAction, AlarmType, Maintenance } from '@conclave/protocol';
 import { type Client, connect, del, prefix, put } from '@conclave/sdk';
-import { freePort, RawClient, ScratchDir } from '@conclave/testkit';
+import { eventually, freePort, RawClient, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
+import { pack } from '../test/product/e2e/server/frozen-folder.ts';
 import { storedContent } from '../test/product/e2e/server/stored-content.ts';
+import { buildRelease } from '../test/release/upgrade/release.ts';
 
-const [checkout = '', folder = ''] = process.argv.slice(2);
-const server = join(checkout, 'packages', 'server');
-const { bin } = JSON.parse(readFileSync(join(server, 'package.json'), 'utf8')) as { bin: { 'conclave-server': string } };
-const script = join(server, bin['conclave-server']);
+const [commit = '', folder = '', kind] = process.argv.slice(2);
+const release = await buildRelease(commit);
+if (release === undefined || folder === '') throw new Error('usage: leave-data.ts COMMIT FOLDER [full-disk]');
+const { script, entryVersion } = release;
 
 interface Started {
   readonly address: string;
   end(signal: NodeJS.Signals): Promise<void>;
 }
 
-async function start(dataDir: string): Promise<Started> {
+async function start(dataDir: string, env: NodeJS.ProcessEnv = process.env): Promise<Started> {
   const port = await freePort();
   const urls = ['--listen-client-urls', `http://127.0.0.1:${port}`, '--advertise-client-urls', `http://127.0.0.1:${port}`];
-  const child = spawn(process.execPath, [script, '--data-dir', dataDir, '--listen-peer-urls', 'http://127.0.0.1:0', ...urls]);
+  const child = spawn(process.execPath, [script, '--data-dir', dataDir, '--listen-peer-urls', 'http://127.0.0.1:0', ...urls], { env });
   const exited = new Promise<void>((done) => child.once('exit', () => done()));
   await new Promise<void>((ready, fail) => {
     let output = '';
@@ -42,6 +43,8 @@ async function start(dataDir: string): Promise<Started> {
     child.stderr.on('data', hear);
     void exited.then(() => fail(new Error(output)));
   });
+  // A new data dir begins in format 1.
+  if (entryVersion >= 4) await eventually('it has format 2', () => readFileSync(join(dataDir, 'FORMAT'), 'utf8').endsWith('2\n'));
   return {
     address: `127.0.0.1:${port}`,
     end(signal) {
@@ -107,15 +110,7 @@ async function leave(name: string, signal: NodeJS.Signals): Promise<void> {
   if (signal !== 'SIGKILL') await raiseAlarm(server);
   await server.end(signal);
   client.close().catch(() => undefined);
-  const target = join(folder, name);
-  rmSync(target, { recursive: true, force: true });
-  for (const file of readdirSync(dataDir, { recursive: true, withFileTypes: true })) {
-    if (!file.isFile()) continue;
-    const path = join(file.parentPath, file.name);
-    const copy = join(target, path.slice(dataDir.length));
-    mkdirSync(dirname(copy), { recursive: true });
-    writeFileSync(`${copy}.gz`, gzipSync(readFileSync(path), { level: 9 }));
-  }
+  pack(dataDir, join(folder, name));
   const copy = join(scratch.path, 'copy');
   cpSync(dataDir, copy, { recursive: true });
   const again = await start(copy);
@@ -124,8 +119,34 @@ async function leave(name: string, signal: NodeJS.Signals): Promise<void> {
   await again.end('SIGTERM');
 }
 
-if (folder === '') throw new Error('usage: leave-data.ts CHECKOUT FOLDER');
+/** Makes the server see no free space, and writes until it raises its alarm. A restart would clear that. */
+async function leaveFullDisk(): Promise<void> {
+  using scratch = new ScratchDir('leave-data');
+  const dataDir = join(scratch.path, 'data');
+  const preload = join(scratch.path, 'full-disk.cjs');
+  writeFileSync(
+    preload,
+    `const fs = require('node:fs');
+    const { statfsSync } = fs;
+    fs.statfsSync = (path) => ({ ...statfsSync(path), ...(fs.existsSync(__filename + '.on') && { bavail: 0 }) });`,
+  );
+  const server = await start(dataDir, { ...process.env, NODE_OPTIONS: `--require ${preload}` });
+  const client = await connect({ endpoints: server.address });
+  const oldest = await fill(client);
+  writeFileSync(`${preload}.on`, '');
+  await eventually('the alarm is raised', async () => {
+    // The alarm refuses the last write.
+    await client.put('large/last', 'x'.repeat(50_000)).catch(() => undefined);
+    return (await client.maintenance.alarms()).length > 0;
+  });
+  await raiseAlarm(server);
+  writeFileSync(join(folder, 'full-disk.json'), `${JSON.stringify(await storedContent(client, oldest), undefined, 1)}\n`);
+  await server.end('SIGKILL');
+  pack(dataDir, join(folder, 'full-disk'));
+}
+
 mkdirSync(resolve(folder), { recursive: true });
 await leave('closed', 'SIGTERM');
 await leave('killed', 'SIGKILL');
+if (kind === 'full-disk') await leaveFullDisk();
 process.exit();

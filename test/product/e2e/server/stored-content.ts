@@ -51,7 +51,7 @@ export async function storedContent(client: Client, oldest: bigint): Promise<Sto
   };
 }
 
-function rowOf({ keyBytes, valueBytes, createRevision, modRevision, version, lease }: KeyValue): string {
+export function rowOf({ keyBytes, valueBytes, createRevision, modRevision, version, lease }: KeyValue): string {
   return `${textOf(keyBytes)} = ${textOf(valueBytes)} (created ${createRevision}, written ${modRevision}, version ${version}, lease ${lease})`;
 }
 
