@@ -19,8 +19,6 @@ export function isProbe({ rangeEnd, limit, keysOnly }: RangeRequest): boolean {
 }
 
 /** Returns true for a probe that checks the health of this member, and false for one that confirms a view. */
-export function asksForHealth({ key }: RangeRequest, call: CallContext): boolean {
-  if (call.metadata(flushField) !== undefined) return true;
-  // SDKs up to 0.4.0 do not send that field. Their health probe reads the key "\0".
-  return key.length === 1 && key[0] === 0 && call.metadata(batchField) === undefined;
+export function asksForHealth(call: CallContext): boolean {
+  return call.metadata(flushField) !== undefined;
 }

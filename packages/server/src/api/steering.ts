@@ -76,7 +76,7 @@ export class Steering {
     if (path === range.path && clientOf(call) === 'sdk' && isProbe(request as RangeRequest)) {
       // Sends the GOAWAY with a probe too, because a client that only watches makes no other calls.
       if (isStranded) this.#retireConnection(call);
-      return asksForHealth(request as RangeRequest, call);
+      return asksForHealth(call);
     }
     if (isStranded) return this.#retireConnection(call);
     const sum = request === undefined ? 0 : crc32(input.encode(request as never));

@@ -164,7 +164,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   indexer.start({
     defragment: () => (store.canDefragment ? defragmenter.run() : Promise.resolve()),
   });
-  const scrubber = new Scrubber({ runtime, store, fatal, alarms: applier.alarms });
+  const scrubber = new Scrubber({ runtime, store, fatal });
   const intervalMs = settings.corruptCheckMs;
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, scrubber, intervalMs });
   const versionKeeper = new VersionKeeper({ runtime, members, formatKeeper, replica });

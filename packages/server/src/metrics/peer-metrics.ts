@@ -1,5 +1,3 @@
-import { wireErrors } from '@conclave/protocol';
-import { isError } from '@conclave/wire';
 import { doubling, Histogram } from '../histogram.ts';
 import type { MeasuredMember } from './measured-member.ts';
 import type { MetricsPage } from './metrics-page.ts';
@@ -47,8 +45,7 @@ export class PeerMetrics {
     this.#pinged.add(id);
     const isAnswered = await replica.call(id, 'ping', new Uint8Array(0)).then(
       () => true,
-      // Members of earlier releases answer with this error.
-      (error: unknown) => isError(error) && error.message === wireErrors['not-capable'].message,
+      () => false,
     );
     this.#pinged.delete(id);
     if (isAnswered) roundTrips.observe(runtime.monotonic() - startedAt);

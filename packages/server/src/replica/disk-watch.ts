@@ -22,7 +22,7 @@ const timeouts = {
 };
 /** Factor by which another member must be quicker. */
 const margin = 4;
-/** Body of a ping that asks for a report. Members up to 0.3.0 echo it. */
+/** Body of a ping that asks for a report. */
 const question = Uint8Array.of(1);
 
 /** The longest recent waits of a member. */
@@ -217,10 +217,7 @@ export class DiskWatch<R> {
   }
 
   #read(body: Buffer): Report | undefined {
-    if (body.length >= 24) return { logMs: body.readDoubleBE(0), spikeMs: body.readDoubleBE(8), applyMs: body.readDoubleBE(16) };
-    const { raft } = this.#context;
-    if (body.length !== question.length || raft.commitIndex <= raft.durableIndex || raft.leader === noMember) return undefined;
-    // Older releases send no latencies. Estimates theirs from the time in which they committed an entry without this member.
-    return { logMs: Math.max(0, this.#append.ms - this.#apply.ms), spikeMs: 0, applyMs: Number.POSITIVE_INFINITY };
+    if (body.length < 24) return undefined;
+    return { logMs: body.readDoubleBE(0), spikeMs: body.readDoubleBE(8), applyMs: body.readDoubleBE(16) };
   }
 }

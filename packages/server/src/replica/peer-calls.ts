@@ -88,7 +88,7 @@ export class PeerCalls {
   #nameOf(error: unknown, method: PeerMethod): string {
     const known = error instanceof StatusError ? findWireError(error.code, error.message) : undefined;
     if (known !== undefined) return known.key;
-    // Reports a bad disk as a timeout: the error would wrongly blame the caller's disk, and members up to 0.3.0 do not know it.
+    // Reports a bad disk as a timeout: the error would wrongly blame the caller's disk.
     if (error instanceof StatusError && error.message === badDiskMessage) return 'request-timeout' satisfies WireErrorKey;
     this.#context.runtime.log.error({ method, error: String(error) }, 'a call of another member failed');
     return String(error);

@@ -95,10 +95,8 @@ function waysOutTo(other: string): string {
 export const oldDisk = 'its disk is older than what it has acknowledged';
 
 /** Returns whether a machine has data that a restore can use. */
-export function hasCopy({ copy, member, activity }: Report): boolean {
-  if (copy !== undefined) return true;
-  // Releases up to 0.4.0 report no copy, and only their message tells an old disk from a damaged one.
-  return member !== undefined && member.isLearner !== true && (!member.isDamaged || activity.message.startsWith(oldDisk));
+export function hasCopy({ copy }: Report): boolean {
+  return copy !== undefined;
 }
 
 /** Describes a machine's data. Leaves out the changing figures of a machine that serves, because each new message is logged. */

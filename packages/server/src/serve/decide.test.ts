@@ -7,11 +7,21 @@ const founders = { a: 'a1', b: 'b1', c: 'c1' };
 const token = foundingConfigOf(founders, 'a').clusterToken;
 
 function reportOf(address: string, part: Pick<Report, 'empty' | 'member'>): Report {
-  return { address, peers, release: '', secrets: [], activity: { state: 'starting', message: '' }, predecessors: [], ...part };
+  return {
+    address,
+    peers,
+    release: '',
+    processId: '',
+    clock: 0,
+    secrets: [],
+    activity: { state: 'starting', message: '' },
+    predecessors: [],
+    ...part,
+  };
 }
 
 function empty(address: string, founds?: string): Report {
-  return reportOf(address, { empty: { diskId: `${address}1`, knownClusters: [], ...(founds && { founds }) } });
+  return reportOf(address, { empty: { diskId: `${address}1`, knownClusters: [], abandons: [], ...(founds && { founds }) } });
 }
 
 /** Returns the step of the empty machine b, which has agreed to `founds`. */
@@ -22,7 +32,18 @@ function stepOf(founds: string | undefined, others: readonly Report[]): Decision
 }
 
 const founder = reportOf('a', {
-  member: { clusterId: '1', id: '2', founders, isDamaged: false, hasLeader: false, members: [], refuses: [] },
+  member: {
+    clusterId: '1',
+    id: '2',
+    founders,
+    isLearner: false,
+    isDamaged: false,
+    hasLeader: false,
+    members: [],
+    refuses: [],
+    starts: [],
+    marks: [],
+  },
 });
 
 test('a machine stores its agreement before it founds', () => {
@@ -80,7 +101,17 @@ test('a damaged member stops if all other machines are members of another cluste
 
 test('an empty machine stops if the only member left is a learner that has received nothing', () => {
   const learner = reportOf('a', {
-    member: { clusterId: '1', id: '2', isLearner: true, isDamaged: false, hasLeader: false, members: [], refuses: [] },
+    member: {
+      clusterId: '1',
+      id: '2',
+      isLearner: true,
+      isDamaged: false,
+      hasLeader: false,
+      members: [],
+      refuses: [],
+      starts: [],
+      marks: [],
+    },
   });
   const state = { generation: 1, diskId: 'b1', predecessors: [], damagedAt: [] };
   const answers = new Map([learner, empty('b'), empty('c')].map((report) => [report.address, report]));

@@ -88,7 +88,7 @@ function decideAfterConceding({ peers, answers, state }: Observation, { message,
   const reports = reportsIn(answers);
   const isGivenUp =
     reports.length === answers.size &&
-    reports.every((report) => [undefined, state.member?.clusterId].includes((report.claim ?? report.member)?.clusterId)) &&
+    reports.every((report) => [undefined, state.member?.clusterId].includes(report.claim?.clusterId)) &&
     reports.some((report) => report.address === address && report.empty?.abandons?.includes(clusterId));
   if (address === undefined || (peers.includes(address) && !isGivenUp)) return stopped(message);
   return { ...starting('starting'), step: { kind: 'resume' } };
@@ -233,7 +233,7 @@ function asCopy(
   fellows: readonly OfMember[],
 ): Concession | undefined {
   const own = reportsIn(answers).find((report) => report.address === address)!;
-  if (namesake !== undefined && (namesake.claim ?? namesake.member)?.id === member.id) return { message: namesakeOf(own, namesake) };
+  if (namesake?.claim?.id === member.id) return { message: namesakeOf(own, namesake) };
   const leader = fellows.find((report) => report.address !== address && report.notes !== undefined);
   if (hasDiverged === true && leader !== undefined) return { message: withWaysOut(diverged, own, leader) };
   if (record?.hasWrittenAlone !== true || leader === undefined || (damage === undefined && !isRemoved)) return undefined;
@@ -350,7 +350,7 @@ function votersBesideOldDisks(
   fellows: readonly OfMember[],
 ): readonly Pick<ListedMember, 'id' | 'address'>[] {
   const detector = fellows.find(({ member }) => member.refuses.length > 0);
-  if (detector !== undefined) return [{ id: detector.member.id, address: detector.address }, ...(detector.member.marks ?? [])];
+  if (detector !== undefined) return [{ id: detector.member.id, address: detector.address }, ...detector.member.marks];
   if (record?.isOld !== true) return [];
   return peers.map((address) => ({ address, id: fellows.find((report) => report.address === address)?.member.id ?? '' }));
 }

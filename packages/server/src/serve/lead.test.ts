@@ -15,12 +15,36 @@ function viewOf(conditions: readonly Condition[]): Leadership {
     return { id: address, address, isLearner: condition === 'learner', hasStarted: condition !== 'late', isHeard, silentMs, inSyncMs: 0 };
   });
   const reports = machines.flatMap(({ condition, address }): Report[] => {
-    const common = { address, peers, release: '', secrets: [], predecessors: [], activity: { state: 'serving', message: '' } } as const;
-    const empty = { diskId: 'd1', knownClusters: [] };
+    const common = {
+      address,
+      peers,
+      release: '',
+      processId: '',
+      clock: 0,
+      secrets: [],
+      predecessors: [],
+      activity: { state: 'serving', message: '' },
+    } as const;
+    const empty = { diskId: 'd1', knownClusters: [], abandons: [] };
     if (condition === 'absent') return [];
     if (condition === 'late') return [{ ...common, empty }];
     if (condition === 'wiped' || condition === 'twinned') return [{ ...common, empty: { ...empty, joins: 'c1' } }];
-    return [{ ...common, member: { clusterId: 'c1', id: address, isDamaged: false, hasLeader: true, members, refuses: [] } }];
+    return [
+      {
+        ...common,
+        member: {
+          clusterId: 'c1',
+          id: address,
+          isLearner: false,
+          isDamaged: false,
+          hasLeader: true,
+          members,
+          refuses: [],
+          starts: [],
+          marks: [],
+        },
+      },
+    ];
   });
   const corrupt = machines.filter(({ condition }) => condition === 'named').map(({ address }) => address);
   return {

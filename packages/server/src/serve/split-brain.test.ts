@@ -1,4 +1,4 @@
-// The simulation of mistakes covers machines of this release with equal lists. These tests cover the others.
+// The simulation of mistakes covers machines with equal lists. These tests cover the others.
 import { expect, test } from 'vitest';
 import { decide } from './decide.ts';
 import { judgeSplitBrain } from './split-brain.ts';
@@ -6,33 +6,35 @@ import type { Claim, Report } from './status/report.ts';
 
 const peers = ['a', 'b'];
 
-/** Returns the report of a machine that serves alone. Without `claim`, it runs release 0.3.0. */
-function single(address: string, clusterId: string, claim?: Partial<Claim>): Report {
+/** Returns the report of a machine that serves alone. */
+function single(address: string, clusterId: string, claim: Partial<Claim> = {}): Report {
   const id = `${clusterId}1`;
   const members = [{ id, address, isLearner: false, hasStarted: true }];
   return {
     address,
     peers,
     release: '',
+    processId: '',
+    clock: 0,
     secrets: [],
     activity: { state: 'serving', message: '' },
     predecessors: [],
-    member: { clusterId, id, isDamaged: false, hasLeader: true, members, refuses: [] },
-    ...(claim && { claim: { clusterId, id, replaces: [], isUnused: false, isWorking: true, hasWrites: true, revision: 5, ...claim } }),
+    member: { clusterId, id, isLearner: false, isDamaged: false, hasLeader: true, members, refuses: [], starts: [], marks: [] },
+    claim: { clusterId, id, replaces: [], isUnused: false, isWorking: true, hasWrites: true, pauses: [], revision: 5, ...claim },
   };
 }
 
 const verdictOf = (own: Report, other: Report): string | undefined => judgeSplitBrain(own.address, [own, other], () => false)?.kind;
 
-test('a restore gives way to a working cluster of 0.3.0', () => {
+test('a restore gives way to a working cluster', () => {
   expect(verdictOf(single('a', '2', { replaces: ['1'], restoredAt: 9, isUnused: true, isWorking: false }), single('b', '1'))).toBe('yield');
 });
 
 test.each([
   { isWorking: true, kind: 'outlive' },
   { isWorking: false, kind: 'yield' },
-])('a cluster replaces a restore of 0.3.0 only while it works: $isWorking', ({ isWorking, kind }) => {
-  expect(verdictOf(single('a', '1', { isWorking }), { ...single('b', '2'), predecessors: ['1'] })).toBe(kind);
+])('a cluster replaces a restore that does not list it only while it works: $isWorking', ({ isWorking, kind }) => {
+  expect(verdictOf(single('a', '1', { isWorking }), { ...single('b', '2', { replaces: ['1'] }), peers: ['b'] })).toBe(kind);
 });
 
 test('a clone at the lowest address gives way to an original that does not list it', () => {

@@ -50,22 +50,9 @@ export function judgeSplitBrain(address: string, reports: readonly Report[], was
 }
 
 function partyOf(report: Report): Party | undefined {
-  const { address, member, claim, predecessors } = report;
-  const common = { address, report, voters: member?.members.filter(({ isLearner }) => !isLearner).length ?? 0 };
-  if (claim !== undefined) return { ...claim, ...common, isReady: claim.revision !== undefined };
-  if (member === undefined) return undefined;
-  // Release 0.3.0 makes no claim, and serves whenever it has a leader.
-  const { clusterId, id, hasLeader } = member;
-  return {
-    ...common,
-    clusterId,
-    id,
-    replaces: predecessors,
-    isUnused: false,
-    isWorking: hasLeader,
-    hasWrites: hasLeader,
-    isReady: hasLeader,
-  };
+  const { address, member, claim } = report;
+  const voters = member?.members.filter(({ isLearner }) => !isLearner).length ?? 0;
+  return claim && { ...claim, address, report, voters, isReady: claim.revision !== undefined };
 }
 
 function sideOf(party: Party, all: readonly Party[]): Side {
@@ -148,7 +135,7 @@ function hasOutlasted(cluster: Side, restored: Side): boolean {
   if (restored.isWorking && restored.voters > cluster.voters) return false;
   const at = restoredAtOf(restored);
   if (at === undefined) return cluster.isWorking;
-  return cluster.parties.some(({ isWorking, servedAt = 0, pauses = [] }) => {
+  return cluster.parties.some(({ isWorking, servedAt = 0, pauses }) => {
     const wasStopped = pauses.some(({ from, to }) => from < at && at < to) && succeeds(restored, cluster);
     return (isWorking || servedAt > at) && !wasStopped;
   });
@@ -215,9 +202,9 @@ function haveOneList(one: Party, other: Party): boolean {
   return one.report.peers.join() === other.report.peers.join();
 }
 
-/** Returns whether a machine polls the other side, and runs a release that knows these rules. */
+/** Returns whether a machine polls the other side. */
 function canYield({ report }: Party, other: Party): boolean {
-  return report.claim !== undefined && report.peers.includes(other.address);
+  return report.peers.includes(other.address);
 }
 
 /** Criteria for comparing two sides, the most important first. */

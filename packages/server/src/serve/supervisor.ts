@@ -151,7 +151,7 @@ export class Supervisor {
       };
     }
     const claim = this.#claimOf(member);
-    // Release 0.3.0 halts as soon as it sees a member that names its cluster as a predecessor.
+    // A cluster that is out of service halts as soon as a member names it as a predecessor, so a restore first asks the others.
     if (claim.isUnused && member.address === undefined && common.peers.length > 1) return { ...common, predecessors: [], claim };
     const { clusterId, id, founders, isLearner = false, behind } = member;
     const backups = {
@@ -177,7 +177,7 @@ export class Supervisor {
   #claimOf({ clusterId, id, founders, address, restoredAt }: StoredMember): Claim {
     const run = this.#intactRun;
     const service = this.#record!.service(run?.port && run.local);
-    // Release 0.3.0 stores no time of a restore.
+    // A `serve.json` of release 0.3.0 has no time of a restore.
     const isRestored = restoredAt !== undefined || (founders === undefined && address === undefined);
     return {
       clusterId,
@@ -292,7 +292,7 @@ export class Supervisor {
     const record = this.#record;
     if (record === undefined) return;
     const reports = reportsIn(this.#answers);
-    record.onRound(this.#intactRun?.local, reports, this.#decision.activity.state === 'stopped');
+    record.onRound(this.#intactRun?.local, reports);
     if (record.isOld) this.#damage ??= oldDisk;
     if (!record.mayRun && this.#run !== undefined) {
       this.#closePort();
@@ -431,7 +431,7 @@ export class Supervisor {
     const mayOpen = run.readyAt !== undefined && holds === undefined && activity.state !== 'stopped';
     const { member, local } = run;
     const secrets = this.#host.secrets();
-    // A clone must not take in other machines before it has met its original.
+    // A single voter that has not served yet may be a clone. It changes no members until it has compared itself with the other machines.
     const mayChange = mayOpen || run.port !== undefined || local.voters.length > 1 || activity.state === 'stopped';
     run.leading ??= this.#lead(run, reports, mayChange).finally(() => {
       run.leading = undefined;

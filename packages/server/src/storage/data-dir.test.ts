@@ -20,7 +20,7 @@ afterEach(() => fs.rmSync(around, { recursive: true, force: true }));
 
 const mode = (name: string): string => (fs.statSync(join(path, name)).mode & 0o777).toString(8);
 
-/** Program that locks a file as 0.4.0 does, and prints whether it could. It hides Alpine, where that release did not start. */
+/** Program that locks a whole file with the library, and prints whether it could. It hides Alpine, where that does not load. */
 const earlierLock = `
   const fs = require('node:fs');
   fs.existsSync = () => false;

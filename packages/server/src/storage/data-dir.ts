@@ -256,7 +256,7 @@ async function warnOfSurroundings(path: string, log: Logger): Promise<void> {
 async function checkFormat(path: string): Promise<void> {
   const file = join(path, 'FORMAT');
   const text = await fs.promises.readFile(file, 'utf8').catch((error: NodeJS.ErrnoException) => {
-    // On Windows, the lock of 0.4.0 also keeps readers out.
+    // On Windows, a lock of the whole file also keeps readers out.
     if (error.code === 'EBUSY') throw inUse(path);
     if (error.code !== 'ENOENT') throw error;
     return undefined;

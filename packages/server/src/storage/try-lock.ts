@@ -12,7 +12,7 @@ export async function tryLock(fd: number, options: { readonly shared: boolean })
     if (process.platform !== 'linux' || error.code !== 'ADDON_NOT_FOUND') throw error;
     return loadOnAlpine();
   });
-  // Windows keeps readers from locked bytes, so the lock lies beyond the content. It overlaps that of 0.4.0, which covers everything.
+  // Windows keeps readers from locked bytes, so the lock lies beyond the content. It overlaps any lock of the whole file.
   const { offset, length } = process.platform === 'win32' ? { offset: 2 ** 30, length: 1 } : { offset: 0, length: 0 };
   return (await library).tryLock(fd, offset, length, options);
 }

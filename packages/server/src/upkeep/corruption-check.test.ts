@@ -11,7 +11,7 @@ type Handler = (body: Uint8Array, from: bigint) => Promise<Uint8Array>;
 interface Differences {
   readonly compactRevisions?: readonly number[];
   readonly entryVersions?: readonly number[];
-  /** Members of 0.3.0, which cannot check themselves. */
+  /** Members that cannot check themselves. */
   readonly old?: readonly bigint[];
   /** Member that reaches revision 5 only at a read barrier. */
   readonly lagging?: bigint;
@@ -197,11 +197,14 @@ it('waits for a long check, and raises no alarm if the member that differs stops
 it.each([
   { hashes: [7, 7, 8], suspect: 3n },
   { hashes: [7, 8, 8], suspect: 0n },
-])('names a member of 0.3.0, but lets none outvote a member that has passed its check: $hashes', async ({ hashes, suspect }) => {
-  const { runtime, raised } = cluster(hashes, { old: [2n, 3n] });
-  await runtime.advance(3500);
-  expect(raised).toEqual([suspect]);
-});
+])(
+  'names a member that cannot check itself, but lets none outvote a member that has passed its check: $hashes',
+  async ({ hashes, suspect }) => {
+    const { runtime, raised } = cluster(hashes, { old: [2n, 3n] });
+    await runtime.advance(3500);
+    expect(raised).toEqual([suspect]);
+  },
+);
 
 it('rejects the check before serving if a peer has different data, unless the majority agrees with this member', async () => {
   const { runtime, checks } = cluster([7, 7, 8]);

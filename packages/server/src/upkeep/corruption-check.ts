@@ -38,8 +38,7 @@ const hashTimeFactor = 3;
 const quietMissesMax = 2;
 
 /**
- * Negative revisions in a hash request, which start and poll a member's check of its own data. The verdict comes back in `hashRevision`. A
- * new method would make releases up to 0.3.0 drop the connection; for a negative revision they hash nothing, and return it.
+ * Negative revisions in a hash request, which start and poll a member's check of its own data. The verdict comes back in `hashRevision`.
  */
 const questions = { begin: -1, poll: -2 } as const;
 const verdicts = { unchecked: -1, running: 0, passed: 1 } as const;

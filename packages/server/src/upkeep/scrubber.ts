@@ -1,6 +1,4 @@
-import { AlarmType } from '@conclave/protocol';
 import { CallSlicer } from '../api/call-slicer.ts';
-import type { Applier } from '../apply/apply.ts';
 import { checkIndex } from '../mvcc/check-index.ts';
 import { inSlices } from '../mvcc/slicer.ts';
 import type { BufferedStore } from '../storage/backend/buffered-store.ts';
@@ -9,7 +7,6 @@ import { PacedJob, type PacedJobOptions } from './paced-job.ts';
 
 export interface ScrubberOptions extends PacedJobOptions {
   readonly store: PacedJobOptions['store'] & Pick<BufferedStore, 'scrub' | 'committed' | 'isReadable'>;
-  readonly alarms: Pick<Applier['alarms'], 'has'>;
 }
 
 /** Milliseconds between two steps, each of which takes about one, and between two passes. */
@@ -23,7 +20,6 @@ export class Scrubber {
   readonly #call = { isCancelled: false };
   #pass: Iterator<void> | undefined;
   #check: Promise<boolean> | undefined;
-  #wasAlarmed = false;
 
   constructor(options: ScrubberOptions) {
     this.#options = options;
@@ -51,12 +47,7 @@ export class Scrubber {
   }
 
   #step(): number {
-    const { store, alarms } = this.#options;
-    // A leader of 0.3.0 raises the alarm without asking for a check.
-    const isAlarmed = alarms.has(AlarmType.CORRUPT);
-    if (isAlarmed && !this.#wasAlarmed) void this.check();
-    this.#wasAlarmed = isAlarmed;
-    this.#pass ??= store.scrub();
+    this.#pass ??= this.#options.store.scrub();
     if (this.#pass.next().done !== true) return stepPauseMs;
     this.#pass = undefined;
     return passPauseMs;

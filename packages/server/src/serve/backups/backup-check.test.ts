@@ -11,10 +11,23 @@ function report(member: Partial<MemberReport>, state: Activity['state'] = 'start
     address: 'a',
     peers: [],
     release: '',
+    processId: '',
+    clock: 0,
     secrets: [],
     predecessors: [],
     activity: { state, message: '' },
-    member: { clusterId: 'c', id: '1', isDamaged: false, hasLeader: true, members: [], refuses: [], ...member },
+    member: {
+      clusterId: 'c',
+      id: '1',
+      isLearner: false,
+      isDamaged: false,
+      hasLeader: true,
+      members: [],
+      refuses: [],
+      starts: [],
+      marks: [],
+      ...member,
+    },
   };
 }
 

@@ -66,9 +66,7 @@ export async function keepRootUsers(member: RunningMember, secrets: readonly Sec
 
 /** Returns a warning for each secret that was replaced at once, until it is back or all logins are newer. */
 export function secretWarnings(member: RunningMember): readonly Warning[] {
-  // A leader of 0.3.0 leaves the mark when the secret returns.
-  const marks = marksOf(member).filter(({ name }) => !member.applier.auth.users.has(name.replace(markStart, 'root-')));
-  return marks.map((mark) => {
+  return marksOf(member).map((mark) => {
     const older = loginsOf(member).filter(({ since }) => since < mark.since);
     const message =
       `a new secret has replaced all others, so URLs and files with the old pin can no longer connect (logins from before: ${older.length}). ` +

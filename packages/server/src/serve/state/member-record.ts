@@ -9,8 +9,6 @@ import type { History, Mark, Pause, Start, StoredMember } from './state-file.ts'
 const stampMs = 5_000;
 /** Milliseconds between writes of `servedAt` while all machines answer. A snapshot of the disk then tells when it last served. */
 const calmStampMs = 60_000;
-/** Milliseconds after a start in which a peer's refusal is ignored, because it may still refer to the previous start. */
-const refusalMs = 3_000;
 /** Number of its latest pauses that a member remembers. */
 const pausesMax = 16;
 
@@ -24,8 +22,8 @@ export class MemberRecord {
   readonly #own: Pick<Mark, 'id' | 'address'> & { readonly clusterId: string };
   readonly #rollbackDetector: RollbackDetector;
   #starts: readonly Start[];
-  /** Instant at which this process has opened the data, and the starts including that one. */
-  #opened: { readonly at: number; readonly starts: readonly Start[] } | undefined;
+  /** The starts including that of this process, once it has opened the data. */
+  #startsAtOpening: readonly Start[] | undefined;
   #missed: Mark | undefined;
   #outvotedBy: readonly string[] | undefined;
   #servedAt: number | undefined;
@@ -75,7 +73,7 @@ export class MemberRecord {
 
   /** True if the data, as this process has found it, lacks something that the member has acknowledged. */
   get isOld(): boolean {
-    return this.#opened !== undefined && this.#missed !== undefined;
+    return this.#startsAtOpening !== undefined && this.#missed !== undefined;
   }
 
   /** Addresses of the old disks that are a majority. */
@@ -88,9 +86,9 @@ export class MemberRecord {
   }
 
   report(): Pick<MemberReport, 'starts' | 'marks' | 'refuses'> {
-    // An old disk may have marks of a history that does not count.
+    // A disk that was rolled back reports no marks: they may describe a discarded history, and would stop healthy members.
     const marks = this.#missed === undefined ? this.#rollbackDetector.marks : [];
-    return { starts: this.#opened?.starts ?? [], marks, refuses: this.#outvotedBy ?? [] };
+    return { starts: this.#startsAtOpening ?? [], marks, refuses: this.#outvotedBy ?? [] };
   }
 
   /** @param serving - the member, while its port is open */
@@ -116,27 +114,27 @@ export class MemberRecord {
   /** Judges the data before the member sends or receives anything. */
   onLogOpened(start: Start, memory: LocalMemory, reports: readonly Report[]): void {
     const starts = withStart(this.#starts, start);
-    this.#opened = { at: this.#runtime.monotonic(), starts };
+    this.#startsAtOpening = starts;
     this.#missed = this.#missedMark(start.index, reports);
     if (this.#missed !== undefined) return;
     this.#starts = starts;
     const lists = this.#fellowsIn(reports).map(({ members }) => members.filter(({ isLearner }) => !isLearner));
     const others = lists.flat().filter(({ id }) => id !== this.#own.id);
     this.#rollbackDetector.recall(others, (id) => memory.peer(idOf(id)), reports);
-    this.#outvotedBy = this.#rollbackDetector.oldMajority(Math.max(0, ...lists.map(({ length }) => length)), reports, []);
+    this.#outvotedBy = this.#rollbackDetector.oldMajority(Math.max(0, ...lists.map(({ length }) => length)), reports);
   }
 
   /** Takes in the reports of the other machines. */
-  onRound(local: LocalMember | undefined, reports: readonly Report[], isStopped: boolean): void {
+  onRound(local: LocalMember | undefined, reports: readonly Report[]): void {
     if (this.#outvotedBy?.some((id) => this.#rollbackDetector.hasReturned(id, reports))) this.#outvotedBy = undefined;
     if (local === undefined) return;
     this.revision = local.revision;
-    this.#missed = this.#missedMark(local.lastIndex, reports) ?? (isStopped ? this.#refusal(reports) : undefined);
+    this.#missed = this.#missedMark(local.lastIndex, reports);
     const { voters } = local;
     if (this.#missed !== undefined || voters.length === 0) return;
     const others = voters.filter(({ id }) => id !== this.#own.id);
     this.#rollbackDetector.observe(others, (id) => local.contactWith(id), reports);
-    this.#outvotedBy = this.#rollbackDetector.oldMajority(voters.length, reports, local.report().refuses);
+    this.#outvotedBy = this.#rollbackDetector.oldMajority(voters.length, reports);
   }
 
   /** Returns whether the history has changed enough for a write. Indexes and times alone change in every round. */
@@ -148,19 +146,10 @@ export class MemberRecord {
   }
 
   #missedMark(lastIndex: number, reports: readonly Report[]): Mark | undefined {
-    const reported = this.#fellowsIn(reports).flatMap(({ marks = [] }) => marks);
+    const reported = this.#fellowsIn(reports).flatMap(({ marks }) => marks);
     const own = reported.filter(({ id, address }) => id === this.#own.id && address === this.#own.address);
     const marks = this.#missed === undefined ? own : [this.#missed, ...own];
-    return marks.find((mark) => lastIndex < mark.index || isOlderThan(mark, this.#opened?.starts ?? []));
-  }
-
-  /** Release 0.3.0 reports no marks. If such a peer keeps refusing this member, returns a mark that declares this disk outdated. */
-  #refusal(reports: readonly Report[]): Mark | undefined {
-    const { id, address } = this.#own;
-    const start = this.#starts.at(-1);
-    const isRefused = this.#fellowsIn(reports).some(({ marks, refuses }) => marks === undefined && refuses.includes(id));
-    if (!isRefused || start === undefined || this.#runtime.monotonic() - (this.#opened?.at ?? 0) < refusalMs) return undefined;
-    return { id, address, incarnation: start.incarnation - 1, index: start.index + 1 };
+    return marks.find((mark) => lastIndex < mark.index || isOlderThan(mark, this.#startsAtOpening ?? []));
   }
 
   #fellowsIn(reports: readonly Report[]): readonly MemberReport[] {

@@ -35,10 +35,10 @@ function reportOf({ id, address }: Pick<Mark, 'id' | 'address'>, reports: readon
 
 /** Returns the mark of a voter after a round. It follows a new start only once the voter's report shows that nothing was lost. */
 function nextMark(known: Mark | undefined, seen: Mark, report: MemberReport | undefined): Mark | undefined {
-  const starts = report?.starts;
-  if (known !== undefined && (seen.incarnation < known.incarnation || isOlderThan(known, starts ?? []))) return known;
+  const starts = report?.starts ?? [];
+  if (known !== undefined && (seen.incarnation < known.incarnation || isOlderThan(known, starts))) return known;
   if (known?.incarnation === seen.incarnation) return { ...seen, ...known, index: Math.max(known.index, seen.index) };
-  const isConfirmed = report !== undefined && (starts?.some(({ incarnation }) => incarnation >= seen.incarnation) ?? true);
+  const isConfirmed = starts.some(({ incarnation }) => incarnation >= seen.incarnation);
   return isConfirmed ? seen : known;
 }
 
@@ -69,20 +69,16 @@ export class RollbackDetector {
       if (mark === undefined) return known ?? [];
       const report = reportOf({ id, address }, reports);
       const isTrusted = !isRefused && report?.isDamaged === false;
-      const start = isTrusted ? report.starts?.find(({ incarnation }) => incarnation === mark.incarnation) : undefined;
+      const start = isTrusted ? report.starts.find(({ incarnation }) => incarnation === mark.incarnation) : undefined;
       return nextMark(known, { id, address, ...mark, ...(start && { processId: start.processId }) }, report) ?? [];
     });
   }
 
-  /**
-   * Returns the ids of the members with old disks, if they are a majority of the voters.
-   *
-   * @param refused - ids that the guard refuses. They count only for a release that reports no starts
-   */
-  oldMajority(voters: number, reports: readonly Report[], refused: readonly string[]): readonly string[] | undefined {
+  /** Returns the ids of the members with old disks, if they are a majority of the voters. */
+  oldMajority(voters: number, reports: readonly Report[]): readonly string[] | undefined {
     const old = this.marks.filter((mark) => {
       const report = reportOf(mark, reports);
-      return report !== undefined && (report.starts === undefined ? refused.includes(mark.id) : isOlderThan(mark, report.starts));
+      return report !== undefined && isOlderThan(mark, report.starts);
     });
     return old.length >= quorum(Math.max(voters, this.marks.length + 1)) ? old.map(({ id }) => id) : undefined;
   }

@@ -29,7 +29,7 @@ export interface ServeState {
   readonly damagedAt: readonly number[];
   /** Reason why this machine takes no part until `serve reset`. */
   readonly halt?: 'suspect' | 'superseded';
-  /** Cause of `superseded`, unless that is a restore. Release 0.3.0 ignores it, and stays halted too. */
+  /** Cause of `superseded`, unless that is a restore. */
   readonly concession?: Concession;
 }
 

@@ -59,7 +59,7 @@ export class PeerPoller {
     // A connection outlives the secret with which it was made.
     if (!this.#host.secrets().some(({ id }) => answer.secrets.includes(id))) return { problem: anotherSecret };
     const { claim, clock } = answer;
-    if (claim === undefined || clock === undefined) return answer;
+    if (claim === undefined) return answer;
     // The report was made between the request and its answer.
     const now = runtime.wall();
     return { ...answer, claim: shifted(claim, Math.min(Math.max(clock, now - tookMs), now) - clock) };
@@ -73,6 +73,6 @@ function shifted(claim: Claim, ms: number): Claim {
     ...claim,
     ...(restoredAt !== undefined && { restoredAt: restoredAt + ms }),
     ...(servedAt !== undefined && { servedAt: servedAt + ms }),
-    ...(pauses !== undefined && { pauses: pauses.map(({ from, to }) => ({ from: from + ms, to: to + ms })) }),
+    pauses: pauses.map(({ from, to }) => ({ from: from + ms, to: to + ms })),
   };
 }

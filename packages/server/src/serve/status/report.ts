@@ -19,14 +19,15 @@ export interface Report {
   readonly warnings?: readonly Warning[];
   /** Clusters that a restore has replaced. */
   readonly predecessors: readonly string[];
-  /** Random, and new for each process. Release 0.3.0 reports no `processId`, `clock`, `claim` or `replacedCluster`. */
-  readonly processId?: string;
+  /** Random, and new for each process. */
+  readonly processId: string;
   /** Time of the report, in milliseconds since 1970. */
-  readonly clock?: number;
+  readonly clock: number;
+  /** Missing without a member, and after a halt. */
   readonly claim?: Claim;
   /** Id of this machine's cluster, if the machine has halted because a restore has replaced that cluster. */
   readonly replacedCluster?: string;
-  /** Missing without data that a restore can use, and up to release 0.4.0. */
+  /** Missing without data that a restore can use. */
   readonly copy?: Copy;
   /**
    * Set for a machine without a member. A halted machine reports neither `empty` nor `member`. Nor does a restored machine, until it has
@@ -54,7 +55,7 @@ export interface Claim {
   /** The revision has risen since its port was opened. */
   readonly hasWrites: boolean;
   /** Its latest times out of service. */
-  readonly pauses?: readonly Pause[];
+  readonly pauses: readonly Pause[];
   /** Missing until a quorum has confirmed it. */
   readonly revision?: number;
 }
@@ -72,7 +73,7 @@ export interface EmptyReport {
   /** Clusters that it has been part of, or has backups of. An empty id stands for data whose `serve.json` was lost. */
   readonly knownClusters: readonly string[];
   /** Clusters that a reset has given up. */
-  readonly abandons?: readonly string[];
+  readonly abandons: readonly string[];
   /** Reason why it cannot tell whether there are backups. It may then join, but not bootstrap. */
   readonly obstacle?: string;
   /** Token of the cluster that it has agreed to bootstrap. */
@@ -85,8 +86,8 @@ export interface MemberReport {
   readonly clusterId: string;
   readonly id: string;
   readonly founders?: FoundingRecord;
-  /** Set until the member has learned of its promotion. */
-  readonly isLearner?: boolean;
+  /** True until the member has learned of its promotion. */
+  readonly isLearner: boolean;
   /** The member cannot run on its data. */
   readonly isDamaged: boolean;
   readonly hasLeader: boolean;
@@ -94,10 +95,10 @@ export interface MemberReport {
   readonly members: readonly ListedMember[];
   /** Members that it ignores, because their disks went back in time. */
   readonly refuses: readonly string[];
-  /** Its latest starts. Empty until it has opened its data. Release 0.3.0 reports neither this nor `marks`. */
-  readonly starts?: readonly Start[];
+  /** Its latest starts. Empty until it has opened its data. */
+  readonly starts: readonly Start[];
   /** Marks of the other voters. */
-  readonly marks?: readonly Mark[];
+  readonly marks: readonly Mark[];
   readonly defragmentation?: 'due' | 'running';
   /** Backup of its cluster with the highest revision that its folder had at the start. */
   readonly latestBackup?: KnownBackup;

@@ -5,7 +5,9 @@ import { answerOf } from './status-port.ts';
 const common = {
   address: 'a',
   peers: ['a', 'b'],
-  release: '0.3.0',
+  release: '0.8.0',
+  processId: 'p',
+  clock: 9,
   secrets: ['s'],
   activity: { state: 'serving', message: 'serving clients' },
   predecessors: ['c0'],
@@ -18,7 +20,10 @@ const member = {
   isDamaged: false,
   hasLeader: true,
   members: [{ id: 'a1', address: 'a', isLearner: false, hasStarted: true }],
+  isLearner: false,
   refuses: ['b1'],
+  starts: [{ processId: 'p', incarnation: 1, index: 0 }],
+  marks: [],
   defragmentation: 'due',
 } as const;
 const note = { id: 'b1', verdict: 'renew', cause: 'damaged', message: 'it needs new data' } as const;
@@ -30,7 +35,7 @@ describe('the report of another machine', () => {
   test.each([
     ['a leader', ofLeader],
     ['an empty machine', { ...common, empty }],
-    ['an empty machine without intentions', { ...common, empty: { diskId: 'd', knownClusters: [] } }],
+    ['an empty machine without intentions', { ...common, empty: { diskId: 'd', knownClusters: [], abandons: [] } }],
     ['a machine that has halted', common],
   ])('is read whole from %s', (_, report) => {
     expect(answerTo(report)).toStrictEqual(report);
@@ -61,6 +66,7 @@ describe('the report of another machine', () => {
     ['report.activity is invalid', { ...common, activity: null }],
     ['report.predecessors[0] is invalid', { ...common, predecessors: [''] }],
     ['report.empty.knownClusters is missing', { ...common, empty: { diskId: 'd' } }],
+    ['report.member.marks is missing', { ...common, member: { ...member, marks: undefined } }],
     ['report.member.id is invalid', { ...common, member: { ...member, id: 'xyz' } }],
     ['report.member.isDamaged is invalid', { ...common, member: { ...member, isDamaged: 'false' } }],
     ['report.member.members[0] is invalid', { ...common, member: { ...member, members: [null] } }],

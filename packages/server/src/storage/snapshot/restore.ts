@@ -20,7 +20,7 @@ export interface RestoreOptions {
   readonly summarize: Summarize;
   /** Called with the snapshot's table `meta` before anything is changed. */
   readonly beforeInstall: (meta: Pick<Backend, 'get'>) => Promise<void>;
-  /** Rejects with a StateCorruptionError if the new rows contradict each other. Senders up to 0.3.0 pass their damage on. */
+  /** Rejects with a StateCorruptionError if the new rows contradict each other. A sender that does not check its rows passes its damage on. */
   readonly checkRows: (state: Pick<Backend, 'get' | 'scan'>) => Promise<void>;
   /** Rows are committed whenever this many bytes have accumulated. */
   readonly batchBytes: number;

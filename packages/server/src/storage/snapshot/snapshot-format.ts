@@ -28,7 +28,7 @@ export interface StateSummary extends SnapshotMeta {
 
 export interface SnapshotHeader extends StateSummary {
   readonly clusterId: bigint;
-  /** Set if the sender's backend checks each row that it reads. Releases up to 0.3.0 ignore the field, and never send it. */
+  /** Set if the sender's backend checks each row that it reads. */
   readonly isChecked?: true;
 }
 
