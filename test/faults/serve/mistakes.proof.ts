@@ -1,13 +1,12 @@
-// An operator's mistakes, on machines of which some run an earlier release of `conclave serve`.
+// An operator's mistakes, on machines of which some run the last release of `conclave serve`.
 import { cpSync, renameSync, rmSync } from 'node:fs';
 import { KV } from '@conclave/protocol';
 import { eventually, ServeCluster, type ServeMachine } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { buildCommand } from '../../release/upgrade/release.ts';
-import { versions } from '../../release/versions.ts';
+import { lastRelease } from '../../release/versions.ts';
 import { command, commandOf } from './command.ts';
 
-const commit = versions['0.3.0'];
 const key = Buffer.from('order');
 
 /** Starts a cluster of three with these commands. Undefined stands for today's. */
@@ -33,7 +32,7 @@ async function countAt(machine: ServeMachine): Promise<number | undefined> {
 test.for(['earlier', 'later'])(
   'a restore stops beside a majority of the %s release, and joins after a reset',
   async (majority, { skip }) => {
-    const earlier = (await buildCommand(commit)) ?? skip(`the checkout lacks ${commit}`);
+    const earlier = (await buildCommand(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
     const scripts = majority === 'earlier' ? [earlier, earlier, undefined] : [undefined, undefined, earlier];
     await using cluster = new ServeCluster();
     const [a, , restored] = await found(cluster, scripts);
@@ -54,8 +53,8 @@ test.for(['earlier', 'later'])(
   },
 );
 
-test(`a downgrade and an upgrade pass, but two old disks stop beside a member of ${commit}`, async ({ skip }) => {
-  const earlier = (await buildCommand(commit)) ?? skip(`the checkout lacks ${commit}`);
+test('a rollback and an upgrade pass, but two old disks stop beside a member of the last release', async ({ skip }) => {
+  const earlier = (await buildCommand(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   await using cluster = new ServeCluster();
   const [a, b, witness] = await found(cluster, [undefined, undefined, earlier]);
   const ids = await Promise.all([a.id(), b.id()]);

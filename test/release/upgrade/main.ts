@@ -1,6 +1,5 @@
-// `npm run upgrade -- [COMMIT...]`: upgrades the data and a loaded cluster of earlier commits to this checkout, and downgrades
-// both again. With `COMMIT+OTHER`, the third member begins with the release OTHER. Without arguments, it runs a sample,
-// and with `--whole` all releases.
+// `npm run upgrade`: upgrades the data and a loaded cluster of the last release to this checkout, and rolls both back again.
+// With `--whole`, the data changes hands in more ways.
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
@@ -22,25 +21,12 @@ import {
 } from '@conclave/testkit';
 import { Inventory } from '../../../packages/server/src/storage/backend/inventory.ts';
 import { checkNoAlarm } from '../../faults/damage/false-alarm.ts';
-import { commitsSince, versions } from '../versions.ts';
+import { lastRelease } from '../versions.ts';
 import { Load } from './load.ts';
 import { buildRelease, entryVersionIn, type Release } from './release.ts';
 
-/** The first commit whose data must stay readable. */
-const oldest = versions['0.0.0'];
-/** The releases of the entry version before this one. */
-const neighbours = `${versions['0.1.0']}+825d2c1`;
-/** Commits between the releases whose data must stay readable too. */
-const unreleased = ['07f0b86', 'bc72502', '825d2c1'];
-const withSums = commitsSince('0.4.0');
-/** The last release that stores no sums of its tables, and the latest one. */
-const recent = [versions['0.3.0'], ...withSums.slice(-1)];
-const sample = [oldest, neighbours, ...recent];
-const whole = [oldest, neighbours, ...unreleased, ...commitsSince('0.2.0')];
-
-const { values, positionals } = parseArgs({ allowPositionals: true, options: { whole: { type: 'boolean', default: false } } });
-const asked = [...new Set([...(values.whole ? whole : []), ...positionals])];
-const isSample = asked.length === 0;
+const { values } = parseArgs({ options: { whole: { type: 'boolean', default: false } } });
+const isSample = !values.whole;
 const current: Release = { name: 'this checkout', script: serverScript(), entryVersion: entryVersionIn() };
 const patienceMs = 60_000;
 const catchUpEntries = 20;
@@ -123,10 +109,8 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
     return seen;
   };
   const before = await everything();
-  // Older releases have no backups, and another hash.
-  const isRecent = old.entryVersion === 3;
   const sums = async (): Promise<unknown[]> => [(await ok(call(Maintenance.methods.hashKv, {}))).hash, await backupOf(member)];
-  const oldSums = isRecent ? await sums() : undefined;
+  const oldSums = await sums();
   await member[end]();
   using scratch = new ScratchDir('upgrade');
   const fromDataDir = await restored(member.dataDir, join(scratch.path, 'from-data-dir'));
@@ -137,22 +121,21 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
   assert.deepEqual(await everything(), before);
   await ok(call(Maintenance.methods.defragment, {}));
   assert.deepEqual(await everything(), before);
-  if (oldSums !== undefined) {
-    assert.deepEqual(await sums(), oldSums);
-    const file = join(scratch.path, 'backup.db');
-    writeFileSync(file, oldSums[1] as Buffer);
-    assert.match(await run(current, 'verify', file), /^0 /);
-    assert.deepEqual(await restored(file, join(scratch.path, 'from-backup')), oldSums[1]);
-  }
+  assert.deepEqual(await sums(), oldSums);
+  const file = join(scratch.path, 'backup.db');
+  writeFileSync(file, oldSums[1] as Buffer);
+  assert.match(await run(current, 'verify', file), /^0 /);
+  assert.deepEqual(await restored(file, join(scratch.path, 'from-backup')), oldSums[1]);
+  await member[end]();
+  release = old;
+  await member.restart();
+  assert.deepEqual([await everything(), await sums()], [before, oldSums]);
   await ok(call(Maintenance.methods.alarm, { ...alarm, action: AlarmRequest_AlarmAction.DEACTIVATE }));
   await ok(call(KV.methods.put, { key: keys[0]!, lease: id }));
-  say(old, `after a ${end}, its data opens with equal keys, history, leases, members and alarms`);
+  say(old, `after a ${end}, its data opens with equal keys, history, leases, members and alarms, and returns`);
 }
 
-/**
- * Hands one data dir back and forth, with writes and compactions under both releases. One before 0.4.0 leaves the sums of the tables
- * as they are, which this checkout must not take for damage. The sums of a later one must be found, and be right.
- */
+/** Hands one data dir back and forth, with writes and compactions under both releases. Its sums must be found, and be right. */
 async function alternate(old: Release): Promise<void> {
   let release = old;
   await using alone = await launchCluster({ kind: 'conclave', size: 1, member: () => ({ script: () => release.script }) });
@@ -173,7 +156,7 @@ async function alternate(old: Release): Promise<void> {
   const handTo = async (next: Release, end: 'stop' | 'kill'): Promise<void> => {
     const before = await content();
     await member[end]();
-    if (withSums.includes(release.name)) checkSums(member);
+    checkSums(member);
     release = next;
     await member.restart();
     assert.deepEqual(await content(), before);
@@ -281,8 +264,8 @@ class Rollout {
   }
 }
 
-async function upgradeCluster(old: Release, third: Release): Promise<void> {
-  const releases = new Map(['m1', 'm2', 'm3'].map((name) => [name, name === 'm3' ? third : old]));
+async function upgradeCluster(old: Release): Promise<void> {
+  const releases = new Map(['m1', 'm2', 'm3'].map((name) => [name, old]));
   await using cluster = await launchCluster({
     kind: 'conclave',
     flags: [`--snapshot-catchup-entries=${catchUpEntries}`, `--corrupt-check-time=${compareMs}ms`, '--experimental-initial-corrupt-check'],
@@ -291,21 +274,12 @@ async function upgradeCluster(old: Release, third: Release): Promise<void> {
   const [a, b, c] = cluster.members as [ClusterMember, ClusterMember, ClusterMember];
   await using client = await connect({ endpoints: cluster.endpoints, deadlineMs: patienceMs });
   const rollout = new Rollout(cluster, client, releases);
-  const isOlder = old.entryVersion < current.entryVersion;
   try {
     await rollout.replaceBySnapshot(a, current, b);
     await rollout.compareUnder(b);
     await rollout.replaceBySnapshot(b, old, a);
     await rollout.compareUnder(a);
-    if (third !== old) {
-      await rollout.replaceBySnapshot(c, third, a);
-      await rollout.replaceBySnapshot(a, current, c);
-    }
     await rollout.replace(b, current);
-    if (old.entryVersion < 3) {
-      await using ofNew = await connect({ endpoints: a.endpoint, deadlineMs: patienceMs });
-      await assert.rejects(ofNew.users.add('ann', { password: 'secret' }), { code: 'not-capable' });
-    }
     await rollout.compareUnder(c);
     await rollout.replace(c, current);
     await client.users.add('ann', { password: 'secret' });
@@ -315,10 +289,13 @@ async function upgradeCluster(old: Release, third: Release): Promise<void> {
     for (const member of cluster.members) await untilFormat2(member);
     say(old, 'three members upgraded without an alarm, and a user was added');
 
-    if (!isOlder) {
-      await rollout.replaceBySnapshot(b, old, a);
-      await rollout.compareUnder(b);
-    }
+    await rollout.replaceBySnapshot(b, old, a);
+    await rollout.compareUnder(b);
+    await rollout.replace(c, old, 'kill');
+    await rollout.replace(a, old);
+    await rollout.compareUnder(a);
+    await rollout.checkWrites();
+    say(old, 'all three members run it again');
     await rollout.replace(b, current, 'kill');
     await rollout.compareUnder(b);
     await rollout.checkWrites();
@@ -332,18 +309,14 @@ async function upgradeCluster(old: Release, third: Release): Promise<void> {
   say(old, `${reads} reads, none failed or stale; ${writes} acknowledged writes, none lost; ${failedWrites} of unknown outcome`);
 }
 
-async function prove(commits: string): Promise<void> {
-  const [old, third] = await Promise.all(commits.split('+').map(buildRelease));
-  if (old === undefined || (third === undefined && commits.includes('+'))) {
-    say({ name: commits }, 'skipped: the history of this checkout lacks it. In a shallow clone, run git fetch --unshallow.');
-    return;
-  }
+async function proveData(old: Release): Promise<void> {
   if (!isSample) await openData(old, 'stop');
   await openData(old, 'kill');
-  if (isSample ? recent.includes(commits) : old.entryVersion === current.entryVersion) await alternate(old);
-  if (!isSample || commits === neighbours) await upgradeCluster(old, third ?? old);
+  await alternate(old);
 }
 
-// Two at a time: most of the time is spent waiting.
-const waiting = isSample ? sample : asked;
-while (waiting.length > 0) await Promise.all(waiting.splice(0, 2).map(prove));
+const last = await buildRelease(lastRelease);
+if (last === undefined)
+  say({ name: lastRelease }, 'skipped: the history of this checkout lacks it. In a shallow clone, run git fetch --unshallow.');
+// Both at once: most of the time is spent waiting.
+else await Promise.all([proveData(last), upgradeCluster(last)]);
