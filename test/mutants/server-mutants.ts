@@ -106,6 +106,12 @@ export const serverMutants: readonly Mutant[] = [
     finders: [unit('mvcc/mvcc', 'just emptied')],
   },
   {
+    name: 'commit-without-reserved-space',
+    origin: 'planted: a commit begins although its space could not be reserved, so the engine meets a full disk',
+    edits: [server('storage/backend/writer-room', 'return reserved >= needed && isFilled ?', 'return isFilled ?')],
+    finders: [unit('storage/backend/writer-room', 'writes nothing if too little space is free')],
+  },
+  {
     name: 'checkpoint-kept-through-renewal',
     origin: 'etcd lessor: a renewal leaves the remaining TTL of a checkpoint, and the next leader ends the lease early',
     edits: [server('replica/lease-keeper', 'this.#checkpoints.clear(countdown);', 'undefined as Promise<void> | undefined;')],

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { etcdApiVersion, KV } from '@conclave/protocol';
-import { eventually, freePort, systemHas } from '@conclave/testkit';
+import { eventually, freePort, RawClient, systemHas } from '@conclave/testkit';
 import { conclaveVersion, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterEach, beforeEach, expect, test } from 'vitest';
@@ -107,7 +107,12 @@ test.runIf(systemHas('posix'))('shuts down on SIGTERM, ends by that signal, and 
     expect(JSON.parse(line)).toMatchObject({ level: expect.any(String), ts: expect.any(String), msg: expect.any(String) });
 
   const second = run(anyPort, { ETCD_DATA_DIR: join(folder, 'd') });
-  expect(await put(await ready(second), new Uint8Array([2]))).toBe(0);
+  const address = await ready(second);
+  const client = new RawClient(grpcTransport({ runtime: systemRuntime() })(address));
+  const { response } = await client.unary(KV.methods.range, { key: new Uint8Array([97]) });
+  client.connection.close();
+  expect(response?.kvs.map(({ value }) => [...value])).toEqual([[1]]);
+  expect(await put(address, new Uint8Array([2]))).toBe(0);
   second.child.kill('SIGINT');
   expect(await second.ended).toBe('SIGINT');
 });

@@ -22,7 +22,10 @@ const streamWindow = 256 * 1024;
 const connectionWindow = 4 * 1024 * 1024;
 /** Limit for responses that wait for the connection as a whole. Above it, further calls wait: their responses could not leave either. */
 const unsentBytesMax = 12 * 1024 * 1024;
-/** Pings and renewals, which do not wait for that limit. Their responses are tiny, and a late one costs a connection or a lease. */
+/**
+ * Paths of health checks and lease renewals, which are served even above `unsentBytesMax`. Their responses are tiny, and a late one
+ * makes the client drop its connection or lose its lease.
+ */
 const urgentPaths: ReadonlySet<string> = new Set([healthCheckPath, '/etcdserverpb.Lease/LeaseKeepAlive']);
 /** Limit for all responses of a connection, also those that wait for the window of their stream. Above it, stalled calls are ended. */
 const queuedBytesMax = 256 * 1024 * 1024;
