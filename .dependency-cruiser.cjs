@@ -103,7 +103,7 @@ module.exports = {
       name: 'server-shared-files-import-downwards',
       comment: 'Every folder imports these files. The settings may use three checks that import nothing of their folders.',
       severity: 'error',
-      from: { path: '^packages/server/src/[^/]+\\.ts$', pathNot: ['/index\\.ts$', tests] },
+      from: { path: '^packages/server/src/[^/]+\\.ts$', pathNot: ['/(index|internal)\\.ts$', tests] },
       to: { path: '^packages/server/src/.+/', pathNot: '/(login/token-options|storage/wal/record|tls/cipher-suites)\\.ts$' },
     },
     recipe('core'),

@@ -531,26 +531,6 @@ export const memberSettings = {
 /** Limits, intervals and checks of a member. */
 export type MemberSettings = ValuesOf<typeof memberSettings>;
 
-/** Limits, intervals and checks of a member. Those added after release 0.1.0 are optional, so that its programs still compile. */
-export type PublicSettings = Partial<MemberSettings> &
-  Pick<
-    MemberSettings,
-    | 'heartbeatMs'
-    | 'electionMs'
-    | 'preVote'
-    | 'maxRequestBytes'
-    | 'maxTxnOps'
-    | 'watchProgressNotifyMs'
-    | 'strictReconfigCheck'
-    | 'maxLearners'
-    | 'snapshotCatchUpEntries'
-    | 'quotaBackendBytes'
-    | 'autoCompactionMode'
-    | 'autoCompactionRetention'
-    | 'initialCorruptCheck'
-    | 'corruptCheckMs'
-  >;
-
 /** Values of rows by name, with the types of their defaults. */
 export type ValuesOf<Rows extends Readonly<Record<string, { readonly default: unknown }>>> = {
   readonly [Name in keyof Rows]: Widened<Rows[Name]['default']>;

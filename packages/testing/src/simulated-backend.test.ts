@@ -1,4 +1,4 @@
-import type { Backend } from '@conclave/server';
+import type { Backend } from '@conclave/server/internal';
 import { expect, test } from 'vitest';
 import { Random, VirtualRuntime } from './index.ts';
 import { Machine, SimulatedBackend } from './simulation.ts';

@@ -1,4 +1,12 @@
-import { type Backend, type BackendView, type Changes, MemoryBackend, type Row, type ScanOptions, type Table } from '@conclave/server';
+import {
+  type Backend,
+  type BackendView,
+  type Changes,
+  MemoryBackend,
+  type Row,
+  type ScanOptions,
+  type Table,
+} from '@conclave/server/internal';
 import { KnownOptions } from '@conclave/wire';
 import type { Machine } from './machine.ts';
 import type { Random } from './random.ts';

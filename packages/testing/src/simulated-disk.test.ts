@@ -1,4 +1,4 @@
-import type { Disk, DiskFile } from '@conclave/server';
+import type { Disk, DiskFile } from '@conclave/server/internal';
 import { describe, expect, test } from 'vitest';
 import { Random, VirtualRuntime } from './index.ts';
 import { type CrashPolicy, type SectorFate, SimulatedDisk } from './simulation.ts';

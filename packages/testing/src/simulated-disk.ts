@@ -1,4 +1,4 @@
-import type { Disk, DiskCallback, DiskFile } from '@conclave/server';
+import type { Disk, DiskCallback, DiskFile } from '@conclave/server/internal';
 import { KnownOptions, type Runtime } from '@conclave/wire';
 import { type CrashPolicy, randomCrash } from './crash-policy.ts';
 import { Random } from './random.ts';

@@ -1,4 +1,4 @@
-import type { PeerEvent, PeerPacket, Peers } from '@conclave/server';
+import type { PeerEvent, PeerPacket, Peers } from '@conclave/server/internal';
 import type { CallEnd, Connection, Routes } from '@conclave/wire';
 import { describe, expect, test } from 'vitest';
 import { Random, VirtualRuntime } from './index.ts';

@@ -7,7 +7,7 @@ import {
   type PeerNetwork,
   type PeerPacket,
   type Peers,
-} from '@conclave/server';
+} from '@conclave/server/internal';
 import { KnownOptions } from '@conclave/wire';
 import type { Machine } from './machine.ts';
 import type { Random } from './random.ts';

@@ -1,4 +1,4 @@
-import type { Backend, BackendView, Changes, Row, ScanOptions, StoreBounds, Table } from '@conclave/server';
+import type { Backend, BackendView, Changes, Row, ScanOptions, StoreBounds, Table } from '@conclave/server/internal';
 
 /**
  * A backend that holds back commits until they are released, to simulate a hanging disk. Everything applied stays in

@@ -1,6 +1,6 @@
 import { copyFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { StoreBounds } from '@conclave/server';
+import type { StoreBounds } from '@conclave/server/internal';
 import { ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { LmdbBackend } from '../../../packages/server/src/storage/backend/lmdb.ts';

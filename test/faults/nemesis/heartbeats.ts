@@ -1,7 +1,7 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
 import { fileURLToPath } from 'node:url';
-import { decodePacket } from '@conclave/server';
+import { decodePacket } from '@conclave/server/internal';
 import { eventually, launchCluster, within } from '@conclave/testkit';
 import { FrameReader } from '../../../packages/server/src/transport/frame.ts';
 import { linksOf, type Measurement, type MeasurementReport } from './scenario.ts';

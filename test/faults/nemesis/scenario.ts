@@ -1,4 +1,4 @@
-import type { StoreBounds } from '@conclave/server';
+import type { StoreBounds } from '@conclave/server/internal';
 import type { ClusterMember, ClusterOptions, ProcessCluster } from '@conclave/testkit';
 import type { Workload, WorkloadOptions } from './workload.ts';
 

@@ -1,7 +1,8 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { type ConclaveServer, inProcessPeers, type PeerNetwork, type PeerPacket, startCluster, startServer } from '@conclave/server';
+import { type ConclaveServer, startCluster, startServer } from '@conclave/server';
+import { inProcessPeers, type PeerNetwork, type PeerPacket } from '@conclave/server/internal';
 import { eventually, freePort, ScratchDir, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';

@@ -1,5 +1,5 @@
 import { crc32 } from 'node:zlib';
-import type { PeerPacket } from '@conclave/server';
+import type { PeerPacket } from '@conclave/server/internal';
 import { RaftSafety } from '@conclave/testkit';
 import type { Findings } from './findings.ts';
 

@@ -1,5 +1,6 @@
 import type { Client } from '@conclave/sdk';
-import type { ConclaveServer, Disk, DiskFile } from '@conclave/server';
+import type { ConclaveServer } from '@conclave/server';
+import type { Disk, DiskFile } from '@conclave/server/internal';
 import { Random, VirtualRuntime } from '@conclave/testing';
 import { Machine, type SimulatedBackend, SimulatedCalls, SimulatedDisk, type SimulatedPeers } from '@conclave/testing/simulation';
 import { type Connection, silentLog } from '@conclave/wire';

@@ -1,5 +1,5 @@
 import { type ConfChange, decodeConfChange } from '@conclave/raft';
-import type { PeerPacket } from '@conclave/server';
+import type { PeerPacket } from '@conclave/server/internal';
 import type { ServeState } from '../../../packages/server/src/serve/state/state-file.ts';
 import type { Site } from './site.ts';
 import { type Cluster, isMajority, type Seat } from './truth.ts';

@@ -1,5 +1,5 @@
 import { basename } from 'node:path/posix';
-import type { Backend } from '@conclave/server';
+import type { Backend } from '@conclave/server/internal';
 import type { Random } from '@conclave/testing';
 import { type DiskOperation, type Machine, SimulatedBackend, SimulatedDisk } from '@conclave/testing/simulation';
 import type { ServeState } from '../../../packages/server/src/serve/state/state-file.ts';

@@ -1,4 +1,5 @@
-import { type ConclaveServer, MemberRemovedError, type PeerNetwork, startServer } from '@conclave/server';
+import { type ConclaveServer, MemberRemovedError, startServer } from '@conclave/server';
+import type { PeerNetwork } from '@conclave/server/internal';
 import type { Random } from '@conclave/testing';
 import { type DiskOperation, Machine, SimulatedBackend, SimulatedDisk } from '@conclave/testing/simulation';
 import { storedFormat } from '../../../packages/server/src/mvcc/format-converter.ts';

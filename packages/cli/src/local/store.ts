@@ -1,6 +1,7 @@
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { type ConclaveServer, inProcessPeers, type ServerOptions, startServer } from '@conclave/server';
+import { type ConclaveServer, type ServerOptions, startServer } from '@conclave/server';
+import { inProcessPeers } from '@conclave/server/internal';
 import { type Logger, systemRuntime, warningLog } from '@conclave/wire';
 import { Failure, fileProblemOf } from '../failure.ts';
 import { count } from '../output/text.ts';

@@ -47,11 +47,7 @@ export interface MemberStorageOptions {
   readonly ports: StoragePorts;
 }
 
-/**
- * Replacements for parts of the storage, for tests.
- *
- * @hidden
- */
+/** Replacements for parts of the storage, for tests. */
 export interface StoragePorts {
   /** Disk of the log. `dataDir` is then a path on this disk, and is not locked. */
   readonly disk?: Disk;

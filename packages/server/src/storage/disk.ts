@@ -10,8 +10,6 @@
  * - The call on the hot path, `flush`, takes a callback and may complete before it returns. All others return promises.
  *
  * Paths are absolute, with the separator of the platform.
- *
- * @hidden
  */
 export interface Disk {
   /** Creates one folder that only its owner can access. Does nothing if it exists. */
@@ -29,14 +27,9 @@ export interface Disk {
   syncDir(path: string): Promise<void>;
 }
 
-/**
- * `error` is undefined on success.
- *
- * @hidden
- */
+/** `error` is undefined on success. */
 export type DiskCallback = (error: Error | undefined) => void;
 
-/** @hidden */
 export interface DiskFile {
   size(): Promise<number>;
   /** Reads up to `length` bytes from `offset`; fewer only at the end of the file. */

@@ -7,8 +7,6 @@ import { decodePacket, encodePacket } from './peer-codec.ts';
 /**
  * Connects the members of one process without sockets. Packets are encoded as on a real network, so members share no objects. A
  * packet is delivered at the end of the turn in which it was sent, or lost when its receiver is gone.
- *
- * @hidden
  */
 export function inProcessPeers(runtime: Runtime = systemRuntime()): PeerNetwork {
   const present = new Map<MemberId, InProcessPeers>();

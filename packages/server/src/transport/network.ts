@@ -1,11 +1,7 @@
 import type { MemberId } from '@conclave/raft';
 import type { Peers } from './packet.ts';
 
-/**
- * A member as all others know it.
- *
- * @hidden
- */
+/** A member as all others know it. */
 export interface MemberDescription {
   readonly id: MemberId;
   /** Empty until the member has published it. */
@@ -15,17 +11,12 @@ export interface MemberDescription {
   readonly isLearner: boolean;
 }
 
-/** @hidden */
 export interface ClusterDescription {
   readonly clusterId: bigint;
   readonly members: readonly MemberDescription[];
 }
 
-/**
- * The member that opens the network.
- *
- * @hidden
- */
+/** The member that opens the network. */
 export interface PeerIdentity {
   readonly id: MemberId;
   readonly clusterId: bigint;
@@ -33,11 +24,7 @@ export interface PeerIdentity {
   readonly describe: () => ClusterDescription;
 }
 
-/**
- * The network between members: TCP (`tcp.ts`), the memory of one process (`in-process.ts`), or a simulation.
- *
- * @hidden
- */
+/** The network between members: TCP (`tcp.ts`), the memory of one process (`in-process.ts`), or a simulation. */
 export interface PeerNetwork {
   /** Opens this member's side. The other members are set with `Peers.setMembers`. */
   open(self: PeerIdentity): Promise<Peers>;

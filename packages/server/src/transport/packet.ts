@@ -1,11 +1,7 @@
 /** The packets that members send to each other, and the interface for sending them. */
 import type { MemberId, PeerMessage, SnapshotMeta } from '@conclave/raft';
 
-/**
- * Everything that one member sends to another.
- *
- * @hidden
- */
+/** Everything that one member sends to another. */
 export type PeerFrame =
   | { readonly kind: 'raft'; readonly message: PeerMessage }
   | SnapshotChunk
@@ -65,8 +61,6 @@ export type PeerMethod = 'leaseRenew' | 'leaseTimeToLive' | 'hashKv' | 'memberPr
 /**
  * The unit that travels between members: frames for one member (possibly none), with the state of the sender. That state exposes
  * a member that returned with less than it had, because its disk was reset to an earlier state.
- *
- * @hidden
  */
 export interface PeerPacket {
   readonly from: MemberId;
@@ -79,7 +73,6 @@ export interface PeerPacket {
   readonly frames: readonly PeerFrame[];
 }
 
-/** @hidden */
 export type PeerEvent =
   | { readonly kind: 'packet'; readonly packet: PeerPacket }
   /**
@@ -88,7 +81,6 @@ export type PeerEvent =
    */
   | { readonly kind: 'unreachable'; readonly member: MemberId; readonly isRefused?: boolean };
 
-/** @hidden */
 export interface PeerAddress {
   readonly id: MemberId;
   readonly urls: readonly string[];
@@ -98,8 +90,6 @@ export interface PeerAddress {
  * Sends packets to the other members. Packets may be lost, repeated and reordered, but never changed.
  *
  * Raft's heartbeats, votes and other small frames never wait behind appends or snapshots.
- *
- * @hidden
  */
 export interface Peers {
   /**

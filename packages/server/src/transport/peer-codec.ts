@@ -66,8 +66,6 @@ const membersMax = 2 ** 10;
 
 /**
  * Returns the packet in one piece. It may share its buffer with other packets.
- *
- * @hidden
  * @throws RangeError for values that no packet can have
  */
 export function encodePacket(packet: PeerPacket): Uint8Array {
@@ -85,8 +83,6 @@ const writer: BinaryWriter = new BinaryWriter();
 
 /**
  * Decodes a packet. The data of entries, and all other byte strings, are views of `bytes`.
- *
- * @hidden
  * @throws PeerFormatError for anything but a packet
  */
 export function decodePacket(bytes: Uint8Array): PeerPacket {

@@ -1,4 +1,5 @@
-import { type ConclaveServer, type MemberSettings, type PeerNetwork, startServer } from '@conclave/server';
+import { type ConclaveServer, type MemberSettings, startServer } from '@conclave/server';
+import type { PeerNetwork } from '@conclave/server/internal';
 import type { Logger } from '@conclave/wire';
 import { Machine } from '../machine.ts';
 import { Random } from '../random.ts';

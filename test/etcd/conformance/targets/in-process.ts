@@ -1,5 +1,6 @@
 import { etcdApiVersion } from '@conclave/protocol';
-import { type StoragePorts, startServer } from '@conclave/server';
+import { startServer } from '@conclave/server';
+import type { StoragePorts } from '@conclave/server/internal';
 import { commitPerEntry, ScratchDir, StalledBackend } from '@conclave/testkit';
 import type { Settings, StartedTarget, Target } from '../target.ts';
 

@@ -2,7 +2,8 @@
 import { Election, type Init, KV, Lease, Lock, type MethodDescriptor, Watch } from '@conclave/protocol';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix, preload } from '@conclave/sdk';
-import { type ConclaveServer, type StoreBounds, startServer } from '@conclave/server';
+import { type ConclaveServer, startServer } from '@conclave/server';
+import type { StoreBounds } from '@conclave/server/internal';
 import { Random, VirtualRuntime } from '@conclave/testing';
 import { Machine, SimulatedBackend, SimulatedCalls, SimulatedDisk, SimulatedPeers } from '@conclave/testing/simulation';
 import { type Metadata, silentLog } from '@conclave/wire';

@@ -3,8 +3,6 @@
  * of a lost commit is applied again from there. Commits are therefore asynchronous and large, and no request waits for one.
  *
  * Implementations: `lmdb.ts` on disk and `memory.ts` in memory. Tests run the same commands against both.
- *
- * @hidden
  */
 export interface Backend {
   /**
@@ -67,15 +65,12 @@ export interface Backend {
 /**
  * The state of one commit, readable over many turns of the event loop. While it is open, pages that later commits free
  * cannot be reused: close it soon.
- *
- * @hidden
  */
 export interface BackendView extends Pick<Backend, 'get' | 'scan'> {
   /** Idempotent. The view cannot be read afterwards. */
   close(): void;
 }
 
-/** @hidden */
 export interface ScanOptions {
   readonly reverse?: boolean;
   readonly limit?: number;
@@ -85,27 +80,23 @@ export interface ScanOptions {
   readonly keysOnly?: boolean;
 }
 
-/** @hidden */
 export interface RowCount {
   readonly count: number;
   /** The key after the counted part of the range; undefined if that is the whole range. */
   readonly next: Uint8Array | undefined;
 }
 
-/** @hidden */
 export interface Row {
   readonly key: Uint8Array;
   readonly value: Uint8Array;
 }
 
-/** @hidden */
 export interface Changes {
   readonly rows: Iterable<Change>;
   /** Empties all tables except `local` first, in the same transaction. Default: false. */
   readonly isReplacement?: boolean;
 }
 
-/** @hidden */
 export interface Change {
   readonly table: Table;
   readonly key: Uint8Array;
@@ -123,16 +114,10 @@ export interface Change {
  * - `members`: member id → member, or a record of its removal.
  * - `local`: data that a member keeps about itself and its peers (`local-memory.ts`). The only table that differs between
  *   members, so it is not part of snapshots and hashes.
- *
- * @hidden
  */
 export type Table = 'log' | 'head' | 'past' | 'leases' | 'leaseKeys' | 'meta' | 'members' | 'local';
 
-/**
- * The position of a table is its number in formats that refer to tables by number, so new tables must be added at the end.
- *
- * @hidden
- */
+/** The position of a table is its number in formats that refer to tables by number, so new tables must be added at the end. */
 export const tables: readonly Table[] = ['log', 'head', 'past', 'leases', 'leaseKeys', 'meta', 'members', 'local'];
 
 /**

@@ -27,7 +27,6 @@ export interface BufferedStoreOptions {
   readonly bounds?: Partial<StoreBounds>;
 }
 
-/** @hidden */
 export interface StoreBounds {
   /** Delay from the first change to its flush, so that more changes can join it. Milliseconds, default 200. */
   readonly flushDelayMs: number;
@@ -42,8 +41,6 @@ export interface StoreBounds {
   readonly deferredChanges?: number;
   /** Approximate memory for the keys of ranges that are read repeatedly, and again for their values. Bytes, default 40 MiB. */
   readonly cachedBytesMax?: number;
-  /** @deprecated Has no effect. */
-  readonly cachedRowsMin?: number;
 }
 
 export const defaultBounds: StoreBounds = { flushDelayMs: 200, flushBytes: 2 << 20, generationBytesMax: 16 << 20 };

@@ -14,11 +14,7 @@ import { OrderedRows } from './ordered-rows.ts';
 
 type Tables = ReadonlyMap<Table, OrderedRows>;
 
-/**
- * Behaves like the LMDB backend, but keeps all rows in memory. For members without a data dir, and for simulations.
- *
- * @hidden
- */
+/** Behaves like the LMDB backend, but keeps all rows in memory. For members without a data dir, and for simulations. */
 export class MemoryBackend implements Backend {
   #tables: Tables = emptyTables();
   #bytes = 0;
