@@ -90,7 +90,7 @@ export class Context {
     return this.#client;
   }
 
-  async operations(more: OperationsOptions = {}): Promise<Required<Operations>> {
+  async operations(more: OperationsOptions = {}): Promise<Operations> {
     const [client, { operations }] = await Promise.all([this.connect(), import('@conclave/recipes/operations'), this.hider()]);
     return operations(client, { by: this.by, ...more });
   }

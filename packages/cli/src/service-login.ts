@@ -60,7 +60,7 @@ export class ServiceLogin {
   async writeFiles(credentials: Credentials): Promise<void> {
     const [variablesPath, authoritiesPath] = this.files;
     if (variablesPath === undefined) return;
-    const { addresses, namespace, isSecure, authorities, pin } = this.#route;
+    const { addresses, namespace, isSecure, authorities } = this.#route;
     const variables = {
       ETCDCTL_ENDPOINTS: addresses.map((address) => `${isSecure ? 'https' : 'http'}://${address}`).join(','),
       ...(authoritiesPath !== undefined && { ETCDCTL_CACERT: authoritiesPath }),
@@ -73,10 +73,6 @@ export class ServiceLogin {
       Object.entries(variables).map(([name, value]) => `${name}=${shellWord(value)}\n`),
     );
     this.#cli.terminal.say(`Wrote ${this.files.join(' and ')}.`);
-    if (pin !== undefined && authoritiesPath !== undefined)
-      this.#cli.terminal.say(
-        `An older SDK refuses pin=… in the URL. Replace it there with ca=${encodeURIComponent(authoritiesPath).replaceAll('%2F', '/')}`,
-      );
     if (namespace !== undefined) this.#cli.terminal.say(`A client that uses these files must begin its keys with "${namespace}".`);
   }
 

@@ -33,7 +33,7 @@ export function AbsenceBadge({ absence: { state, isUncertain } }: Pick<Absent, '
 }
 
 export function AbsenceNotice({ kind, absence: { state, process, at, isUncertain } }: Absent) {
-  const died = isUncertain ? 'Its known processes have died, but one with an older release or role may still run it.' : kinds[kind].died;
+  const died = isUncertain ? 'Its known processes have died, but one with an older role may still run it.' : kinds[kind].died;
   return (
     <Notice tone={isUncertain ? 'warning' : state === 'died' ? 'critical' : 'info'}>
       {state === 'died' ? `${died} The last to start was` : 'Stopped on purpose. The last to stop was'} <Process process={process} />,{' '}

@@ -152,7 +152,7 @@ export function Time({ at, isAge = false }: { at: string | number | null | undef
 export function Process({ process }: { process: ProcessInfo | null | undefined }) {
   if (!process)
     return (
-      <span class="muted" title="A program in another language, on an older version, or without an identity">
+      <span class="muted" title="A program in another language, or without an identity">
         unknown
       </span>
     );

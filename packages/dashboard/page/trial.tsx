@@ -39,7 +39,7 @@ const states: Readonly<Record<TrialProcess['state'], readonly [tone: Tone, label
   joining: ['warning', 'joining', 'has not answered yet'],
   trying: ['info', 'new value', ''],
   waiting: ['plain', 'old value', ''],
-  unsupported: ['plain', 'old value', 'lacks report: true or runs an older release, so it gets the value at the end'],
+  unsupported: ['plain', 'old value', 'lacks report: true, so it gets the value at the end'],
   unaffected: ['plain', 'not affected', 'its value would not change'],
 };
 

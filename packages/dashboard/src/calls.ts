@@ -20,7 +20,7 @@ interface Call<Arguments, Result> {
   /** Set if its work goes on after the answer. It then resolves with a `Lasting`, and gets the signal of `UserContext.keep`. */
   readonly isLasting?: boolean;
   /** A change gets its author and reason, and a read the signal of its request. */
-  run(ops: Required<Operations>, given: Arguments, options: ChangeOptions): Promise<Result>;
+  run(ops: Operations, given: Arguments, options: ChangeOptions): Promise<Result>;
 }
 
 /** Answer of a call whose work goes on. */

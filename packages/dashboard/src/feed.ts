@@ -7,7 +7,7 @@ import { type Items, type Rows, rowsOf, type Window } from './window.ts';
 
 export interface FeedContext {
   readonly client: Client;
-  readonly ops: Required<Operations>;
+  readonly ops: Operations;
   readonly observations: Observations;
   readonly lastFindings: LastFindings;
   readonly sampler: Sampler;

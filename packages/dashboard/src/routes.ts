@@ -15,7 +15,7 @@ import type { UserContext } from './user-context.ts';
 interface Exchange {
   readonly request: Request;
   readonly session: Session;
-  readonly ops: Required<Operations>;
+  readonly ops: Operations;
   readonly hub: Hub;
   readonly sampler: Sampler;
   readonly keep: UserContext['keep'];

@@ -10,7 +10,7 @@ import { Sampler } from './sampling/sampler.ts';
 
 /** Operations, feeds, samples and caches of one client. Nothing that a client has read is kept outside its context. */
 export class UserContext {
-  readonly ops: Required<Operations>;
+  readonly ops: Operations;
   readonly sampler: Sampler;
   readonly hub: Hub;
   readonly #life = new AbortController();

@@ -205,10 +205,7 @@ export interface OperationsOptions {
   readonly asksServe?: boolean | undefined;
 }
 
-/**
- * Questions and changes for each recipe. All results are plain data for `JSON.stringify`. Newer parts are optional, so that earlier
- * implementations still compile. {@link operations} returns all parts, as `Required<Operations>`.
- */
+/** Questions and changes for each recipe. All results are plain data for `JSON.stringify`. */
 export interface Operations {
   readonly locks: LockOperations;
   readonly semaphores: SemaphoreOperations;
@@ -217,7 +214,7 @@ export interface Operations {
   readonly jobs: JobOperations;
   readonly queues: WorkQueueOperations;
   readonly config: ConfigOperations;
-  readonly trials?: TrialOperations;
+  readonly trials: TrialOperations;
   readonly flags: FlagOperations;
   readonly services: ServiceOperations;
   readonly counters: CounterOperations;
@@ -225,11 +222,11 @@ export interface Operations {
   readonly barriers: BarrierOperations;
   readonly changes: ChangeOperations;
   readonly keys: KeyOperations;
-  readonly names?: NameOperations;
+  readonly names: NameOperations;
   readonly cluster: ClusterOperations;
   readonly doctor: DoctorOperations;
-  readonly apps?: AppOperations;
-  readonly access?: AccessOperations;
+  readonly apps: AppOperations;
+  readonly access: AccessOperations;
 }
 
 const operationsTable = new OptionTable<OperationsOptions>('operations', {
@@ -249,7 +246,7 @@ const operationsTable = new OptionTable<OperationsOptions>('operations', {
  * for (const { at, by, action, subject } of (await ops.changes.list()).changes) console.log(at, by, action, subject);
  * ```
  */
-export function operations(client: Namespace, options: OperationsOptions = {}): Required<Operations> {
+export function operations(client: Namespace, options: OperationsOptions = {}): Operations {
   assertClient(client);
   const { by, asksServe = false, client: whole = client } = operationsTable.check(options);
   const operator = { client, by };

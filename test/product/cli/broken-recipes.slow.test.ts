@@ -18,7 +18,7 @@ interface Scene {
   readonly worker: Client;
   /** Healthy process, which is also that of the operator. */
   readonly peer: Client;
-  readonly ops: Required<Operations>;
+  readonly ops: Operations;
   /** Makes the worker's handlers, and its health check, never return. */
   readonly hangs: boolean;
 }
@@ -224,7 +224,6 @@ const recipes: Readonly<Record<string, Recipe>> = {
     others: [
       ['hung', { fault: (scene) => addMails(scene, ['a']), code: 'consumer-hung', shows: /worker.* 1 of 1 .* hung/ }],
       ['refused', { fault: ({ ops }) => ops.queues.pause('mails'), code: 'queue-paused', cures: true }],
-      ['refused', { fault: pauseBesideOldConsumer, code: 'pause-ignored', shows: /ignore a pause.*\n.*legacy/ }],
     ],
   },
   schedule: {
@@ -269,14 +268,6 @@ async function addMails({ peer }: Scene, values: readonly string[]): Promise<voi
   for (const value of values) await mails.add(value);
 }
 
-/** Writes the record of a consumer as ac16f633 does, without the field `pauses`. */
-async function pauseBesideOldConsumer({ peer, ops }: Scene): Promise<void> {
-  const lease = await peer.lease.grant({ ttlSeconds });
-  const record = { application: 'shop', host: 'legacy', pid: 7, concurrency: 1, wants: 1, holds: 0 };
-  await peer.put(`conclave/queue/1/mails/consumers/${lease.id.toString(16)}`, JSON.stringify(record), { lease });
-  await ops.queues.pause('mails');
-}
-
 /** Context of a command whose store is a test cluster. */
 class VirtualContext extends Context {
   scene!: Scene;
@@ -286,7 +277,7 @@ class VirtualContext extends Context {
   }
 
   // These two would load modules, for which virtual time does not wait.
-  override async operations(): Promise<Required<Operations>> {
+  override async operations(): Promise<Operations> {
     return this.scene.ops;
   }
 

@@ -53,14 +53,11 @@ onEveryTarget('conclave queues', (target) => {
     expect((await run('queues items items')).stdout).toContain('first');
   });
 
-  test('lists items, runs and removes one, and names the consumers that ignore a pause', async () => {
+  test('lists the items of a paused queue, and runs and removes one', async () => {
     const client = await processOn(target);
     const mails = await queue<string>(client, 'mails');
     for (const id of ['a', 'b', 'c']) await mails.add(`to ${id}`, { id });
-    const lease = await client.lease.grant({ ttlSeconds: 60 });
-    await client.put('conclave/queue/1/mails/consumers/1', '{"wants":0,"application":"legacy","host":"web-9","pid":7}', { lease });
-    expect((await run('queues pause mails')).stdout).toContain('legacy on web-9, pid 7');
-    expect((await run('doctor')).stdout).toContain('The pause of the queue mails is ignored by 1 consumer');
+    expect((await run('queues pause mails')).stdout).toContain('Paused "mails"');
     expect((await run('queues run mails c')).stdout).toContain('The queue is paused');
     expect((await run('queues remove mails a --yes')).stdout).toContain('Removed "a"');
     expect((await run('queues remove mails a --yes')).stderr).toContain('does not exist');

@@ -63,10 +63,10 @@ test('lets a login in the URL win, and names the command that grants what that u
   expect(refused.stderr).toContain('permission denied: if this user is a service, begin the name with "mail/"');
 });
 
-test('writes both authorities, which serve an older SDK, and which lead back to the newest pin', async () => {
-  const { stdout, stderr } = await asRoot(`access add search --files ${files.path}`);
+test('writes both authorities, which serve in place of the pin, and which lead back to the newest pin', async () => {
+  const { stdout } = await asRoot(`access add search --files ${files.path}`);
   expect(certificatesIn('search-ca.pem')).toHaveLength(2);
-  const [parameter = ''] = /ca=\S+/.exec(stderr) ?? [];
+  const parameter = `ca=${encodeURIComponent(join(files.path, 'search-ca.pem'))}`;
   await lockThrough(stdout.replace(/pin=.*/, parameter), 'search');
   const rotated = await asRoot(`access rotate search --cacert ${join(files.path, 'search-ca.pem')}`);
   expect(rotated.stdout).toContain(`?pin=${next.pin}\n`);

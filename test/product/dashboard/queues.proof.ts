@@ -20,9 +20,6 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
   await mails.consume({ maxAttempts: 1, ttlSeconds: 600 }, ({ id, signal }) =>
     id === 'bad' ? Promise.reject(new Error(markup)) : new Promise((resolve) => signal.addEventListener('abort', resolve)),
   );
-  const lease = await client.lease.grant({ ttlSeconds: 600 });
-  const oldRecord = { wants: 0, holds: 0, concurrency: 1, after: '0', application: 'legacy', host: 'web-9', pid: 7 };
-  await client.put('conclave/queue/1/mails/consumers/1', JSON.stringify(oldRecord), { lease });
   await using served = await serveDashboard(client);
   await using tab = await openTab(browser, `${served.link}#/queues?name=mails`);
   const { page } = tab;
@@ -44,8 +41,7 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
   await see('has moved to another place');
   await page.keyboard.press('Escape');
   await act('Pause mails');
-  await see('1 consumer ignores the pause');
-  await see('legacy on web-9, pid 7');
+  await see('Finishing');
   await follow(/^Running/);
   await page.getByRole('table', { name: 'Running items' }).getByText(`pid\u00a0${process.pid}`).waitFor();
   await show(page, 'overview');

@@ -39,7 +39,7 @@ export async function reachCluster(cli: Context): Promise<Client> {
  * Returns the operations for `status` and `doctor`. With a secret, a store that cannot be reached is no failure as long as the
  * machines of `conclave serve` tell why.
  */
-export async function reachMachines(cli: Context): Promise<Required<Operations>> {
+export async function reachMachines(cli: Context): Promise<Operations> {
   const asksServe = Boolean(cli.options.secretFile ?? cli.terminal.host.env['CONCLAVE_SECRET_FILE']);
   try {
     await reachCluster(cli);

@@ -236,10 +236,7 @@ async function confirmRemoval(cli: Context, plan: View, { access, users }: { acc
     processes.length === 0
       ? `No process was seen to log in as ${login}.`
       : [`These processes still log in as ${login}, and would lose their locks and registrations:`, tableOf(processes)],
-    unknown.length > 0 && [
-      'The user of these processes is unknown, because they run an older version, or have no password:',
-      tableOf(unknown),
-    ],
+    unknown.length > 0 && ['The user of these processes is unknown, because they have no password:', tableOf(unknown)],
     'Not seen are processes that only read, wait for a schedule or have "identity: false", and other clients of etcd.',
     seen.unread.length > 0 && `These areas could not be read: ${seen.unread.join(', ')}.`,
   ];

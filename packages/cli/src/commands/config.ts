@@ -453,7 +453,7 @@ async function showDryRun(input: Edit, { target, value }: { target: Target; valu
   const now = await cli.forPeople(await config.why(target, path, cli.request).catch(() => undefined));
   // Looks for another source only for a scalar or an array. An object may be merged from several.
   const isWhole = now?.hidden === null && (typeof now.value !== 'object' || Array.isArray(now.value));
-  const other = secret === true || !isWhole ? undefined : now?.origins.find(({ key }) => !check.edits?.some((one) => one.key === key));
+  const other = secret === true || !isWhole ? undefined : now?.origins.find(({ key }) => !check.edits.some((one) => one.key === key));
   warnOfFailedTrial(shown, cli);
   const plan = [
     value === undefined ? `This removes ${path} from ${target.subject}.` : `This sets ${path} in ${target.subject}.`,

@@ -230,7 +230,7 @@ const describe: Command<Named & { text: string }> = {
     const old = await readFlag(input, cli);
     const hide = await cli.hider();
     const texts = details([
-      ['  Before', hide(old.description ?? null)],
+      ['  Before', hide(old.description)],
       ['  After', hide(text) || null],
     ]);
     if (cli.isDryRun([`This changes the description of ${flag} in ${project}.`, texts], { flag: old, description: text })) return;

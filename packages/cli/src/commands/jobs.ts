@@ -40,7 +40,7 @@ const run: Command<{ name: string; at?: Date; wait?: boolean }> = {
 const pause: Command<{ name: string }> = {
   name: 'pause',
   summary: 'Stop the scheduled runs of a job, and their retries',
-  details: ['An attempt in progress goes on. Processes on an older version may ignore a pause.'],
+  details: ['An attempt in progress goes on. A process with a limited role may ignore a pause.'],
   examples: [['Pause a job', "conclave jobs pause nightly-report --reason 'the database is moving'"]],
   ...named,
   options: { ...reasonOption, ...dryRunOption },

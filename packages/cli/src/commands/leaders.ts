@@ -46,7 +46,7 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
   summary: 'Show who leads each election, and the candidates',
   details: [
     'Past leaders are not recorded: --watch and the screen Leaders of "conclave ui" list the changes that they see. Each new leader has a higher token.',
-    'A Go client shows only the value with which it campaigns. So may a process on an older version, or with a role from one. An election without values may be a lock of a Go client.',
+    'A Go client shows only the value with which it campaigns. So may a process with an older role. An election without values may be a lock of a Go client.',
   ],
   examples: [
     ['Who leads?', 'conclave leaders'],

@@ -49,7 +49,7 @@ export const locks: Command<{ name?: string; prefix?: string[] }> = {
   name: 'locks',
   summary: 'Show who holds each lock, since when, and who waits',
   details: [
-    'The time shown is when the process asked for the lock. Go clients and etcdctl show as unknown, and so may an older version.',
+    'The time shown is when the process asked for the lock. Go clients and etcdctl show as unknown.',
     'The lock of an owner shows its owner and the time left. Among more than 500, pass a name to see its time.',
   ],
   examples: [

@@ -59,17 +59,16 @@ const items: Command<{ name: string; state: QueueItemState; limit: number; after
 const pause: Command<{ name: string }> = {
   name: 'pause',
   summary: 'Keep the consumers of a queue from taking items',
-  details: ['Running items finish, and producers can still add items. The command names the consumers that are too old to obey.'],
+  details: ['Running items finish, and producers can still add items.'],
   examples: [['Hold the mails back', "conclave queues pause mails --reason 'the mail server is moving'"]],
   arguments: nameArgument,
   options: { ...reasonOption, ...dryRunOption },
   complete: completeName,
   async run({ name }, cli) {
     const { queue } = await readQueue(name, cli);
-    const ignoredBy = queue.consumers.filter(({ ignoresPause }) => ignoresPause);
-    if (cli.isDryRun([`This pauses the queue "${name}".`, ignoring(ignoredBy)], { queue, ignoredBy })) return;
+    if (cli.isDryRun(`This pauses the queue "${name}".`, { queue })) return;
     const changed = await (await cli.operations()).queues.pause(name, cli.change);
-    cli.show({ ...changed, ignoredBy }, [outcome(changed, `Paused "${name}"`, `"${name}" is paused already`), ignoring(ignoredBy)]);
+    cli.show(changed, outcome(changed, `Paused "${name}"`, `"${name}" is paused already`));
   },
 };
 
@@ -261,15 +260,6 @@ function stateOf({ pause, isUnattended, isFull, isSlow, consumers }: WorkQueueIn
   return words === '' ? 'active' : tinted(isUnattended || isFull ? 'bad' : 'warn', words);
 }
 
-function ignoring(consumers: readonly QueueConsumerInfo[]): View {
-  return (
-    consumers.length > 0 && [
-      tinted('warn', 'These consumers run an older release, and ignore a pause. Stop or upgrade them:'),
-      consumers.map(({ process, id }) => line('  ', processName(process), ` (lease ${id})`)),
-    ]
-  );
-}
-
 function itemsOf({ state, items: all, next }: QueueItemPage): View {
   const columns: Readonly<Record<QueueItemState, Record<string, (item: QueueItemInfo) => Text>>> = {
     waiting: {},
@@ -322,7 +312,6 @@ function detailsOf({ queue, deadLetters }: WorkQueueDetails): View {
             age(queue.pause.at),
             queue.pause.reason ? `: ${queue.pause.reason}` : '',
           ),
-          ignoring(queue.consumers.filter(({ ignoresPause }) => ignoresPause)),
         ]
       : false,
     '',

@@ -53,7 +53,7 @@ export async function runTrial(
     if (preview === undefined) continue;
     warnOfFailedTrial(preview, cli);
     changes.push(previewLines(one[0], preview));
-    edits.push(...(preview.edits ?? []));
+    edits.push(...preview.edits);
   }
   const course = [changes, planLines(plan), stages.course];
   if (cli.isDryRun([`This tries a change of ${paths.join(', ')} in ${subject}.`, course], { ...plan, edits })) return undefined;

@@ -12,7 +12,7 @@ export function absenceText({ name, state, at, process, isUncertain }: Absence, 
   const who: Text = [process === null ? 'an unknown process' : processName(process), at === null ? '' : [', ', age(at)], '.'];
   if (isUncertain)
     return [
-      tinted('warn', `The known processes of "${name}" have died, but one with an older release or role may still run it.`),
+      tinted('warn', `The known processes of "${name}" have died, but one with an older role may still run it.`),
       ' The last to start was ',
       who,
     ];

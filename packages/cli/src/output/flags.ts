@@ -55,9 +55,9 @@ export function flagDetails(flag: FlagInfo, { evaluators, mismatches: [mismatch]
   const json = (value: unknown): Text => (value === undefined ? null : JSON.stringify(value));
   return details([
     ['Flag', `${flag.name} in ${flag.project}`],
-    ['Description', flag.description ?? null],
+    ['Description', flag.description],
     ['State', stateOf(flag)],
-    ['Who gets it', flag.audience ?? null],
+    ['Who gets it', flag.audience],
     flag.issue !== null && ['Issue', tinted('bad', flag.issue)],
     flag.declaredBy !== undefined && ['Declared by', flag.declaredBy.join(', ')],
     mismatch !== undefined && ['In the code', mismatchText(mismatch)],

@@ -25,7 +25,7 @@ export function issuesText(issues: readonly SettingIssue[]): string {
 
 /** Lists the old and new values of a change, and the settings within its path that it deletes. */
 export function previewLines(path: string, check: SettingsCheck): View {
-  const lines = check.edits?.map(({ name, old, value, hidden, summary }) => {
+  const lines = check.edits.map(({ name, old, value, hidden, summary }) => {
     const whole = `${old ?? '(none)'} → ${value ?? '(none)'}`;
     return line(`  ${name}: ${hidden === null && whole.length <= previewCharactersMax ? whole : summary}`);
   });
@@ -56,7 +56,7 @@ function manualLine({ at, by, reason }: NonNullable<ImportedSetting['manual']>):
   return line(start, by ? ` by ${by}` : '', ', ', age(at), reason ? `: ${reason}` : '');
 }
 
-export function deletedWithin(path: string, { deleted = [] }: SettingsCheck): string {
+export function deletedWithin(path: string, { deleted }: SettingsCheck): string {
   return deleted.filter((one) => one !== path).join(', ');
 }
 

@@ -54,7 +54,7 @@ export function planLines({ stages, processes, unreported }: TrialPlan): View {
   return [
     `Stages: ${stages.map(({ stage, processes: size }) => `${stage} (${count(size, 'process', 'processes')})`).join(', ')}.`,
     group(having('unaffected'), 'Not taking part, because the value would not change there'),
-    group(having('unsupported'), 'Getting the value only at the end, for want of report: true, or because of an older release'),
+    group(having('unsupported'), 'Getting the value only at the end, for want of report: true'),
     group(unreported, 'Getting the value only at the end, for want of a report'),
     'Other processes that do not report are unknown, and get the value only at the end.',
     'A trial cannot judge a value that is read only at the start, or harm that takes longer than its stages.',

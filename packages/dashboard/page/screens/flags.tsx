@@ -375,7 +375,7 @@ function Describe({ flag: { project, name, description: old, revision } }: { fla
 }
 
 function Rules({ flag, sharedRules }: { flag: ValidFlag; sharedRules: readonly string[] }) {
-  const { definition, rules = [] } = flag;
+  const { definition, rules } = flag;
   return (
     <Card
       title="Rules"

@@ -338,7 +338,7 @@ function Controls({ job }: { job: JobRow }) {
     [pause === null ? 0 : 1, 'pause'],
   ] as const;
   const ignored = definition === null && (
-    <Notice tone="warning">Only processes on an older version have run this job, and they ignore this.</Notice>
+    <Notice tone="warning">Only processes with a limited role have run this job, and they ignore this.</Notice>
   );
   const pausing = () => (
     <Dialog title={`Pause ${name}?`} verb="Pause" done={`${name} is paused.`} run={(reason) => call('jobs.pause', { name, reason })}>

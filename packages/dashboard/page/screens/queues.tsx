@@ -120,7 +120,6 @@ function Notices({ queue }: { queue: WorkQueueInfo }) {
           <p>Running items finish, and new items wait until the queue is resumed.</p>
         </Notice>
       )}
-      {pause && <Ignoring queue={queue} />}
       {isUnattended && (
         <Notice tone="critical">
           <strong>No consumer is running.</strong> Start one. If the queue is no longer used, purge it.
@@ -154,18 +153,6 @@ function Notices({ queue }: { queue: WorkQueueInfo }) {
   );
 }
 
-function Ignoring({ queue }: { queue: WorkQueueInfo }) {
-  const old = queue.consumers.filter(({ ignoresPause }) => ignoresPause);
-  if (old.length === 0) return null;
-  return (
-    <Notice tone="warning">
-      <strong>{count(old.length, 'consumer ignores', 'consumers ignore')} the pause.</strong> Older releases may keep taking items. Stop or
-      upgrade:
-      <Named consumers={old} />
-    </Notice>
-  );
-}
-
 function Named({ consumers }: { consumers: readonly QueueConsumerInfo[] }) {
   return (
     <ul>
@@ -178,7 +165,7 @@ function Named({ consumers }: { consumers: readonly QueueConsumerInfo[] }) {
 }
 
 function Consumers({ queue: { consumers, pause } }: { queue: WorkQueueInfo }) {
-  const rank = ({ isHung, ignoresPause }: QueueConsumerInfo): number => (isHung ? 0 : pause && ignoresPause ? 1 : 2);
+  const rank = ({ isHung }: QueueConsumerInfo): number => (isHung ? 0 : 1);
   const sorted = consumers.toSorted((one, other) => rank(one) - rank(other));
   const list = rowsOf(sorted, useWindow().offset ?? 0);
   return (
@@ -216,10 +203,9 @@ function rowsOf(all: readonly QueueConsumerInfo[], from: number) {
 }
 
 function ConsumerState({ consumer, isPaused }: { consumer: QueueConsumerInfo; isPaused: boolean }) {
-  const { isHung, isFull, ignoresPause, running, abandoned = 0 } = consumer;
+  const { isHung, isFull, running, abandoned = 0 } = consumer;
   const isBusy = running + abandoned > 0;
   if (isHung) return <Badge tone="critical">Hung</Badge>;
-  if (isPaused && ignoresPause) return <Badge tone="warning">Ignores the pause</Badge>;
   if (isPaused) return <Badge tone="info">{isBusy ? 'Finishing' : 'Paused'}</Badge>;
   if (isFull) return <Badge tone="warning">Full</Badge>;
   return isBusy ? <Badge tone="good">Working</Badge> : <Badge>Idle</Badge>;
@@ -248,7 +234,6 @@ function Pause({ queue }: { queue: WorkQueueInfo }) {
       run={(reason) => call('queues.pause', { name, reason })}
     >
       <p>Consumers finish their running items, and take no more. Producers can add items until the queue is full.</p>
-      <Ignoring queue={queue} />
     </Dialog>
   );
   return <Action label="Pause" about={name} dialog={dialog} />;

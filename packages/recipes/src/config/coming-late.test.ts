@@ -123,13 +123,6 @@ describe('after a price of 10 EUR', () => {
     },
   );
 
-  /** Removes the fields that a report of 0.5.0 does not have. */
-  async function ageReports(): Promise<void> {
-    const { kvs } = await c.run(client.list(prefix('conclave/config/1/process/')));
-    for (const { key, value } of kvs.filter((one) => !one.key.endsWith('/layers')))
-      await c.run(client.put(key, JSON.stringify({ ...JSON.parse(value), verdicts: undefined, firstRevision: undefined })));
-  }
-
   test.each([yen, { amount: undefined, currency: 'YEN' }])('the issue names the rest of the change %j', async (change) => {
     await write(change);
     await write({ currency: 'JPY' });
@@ -165,22 +158,10 @@ describe('after a price of 10 EUR', () => {
     expect(priceOf(await open())).toBe('10 EUR');
   });
 
-  test.each([
-    ['before', '10 EUR'],
-    ['after', '1600 EUR, mixed'],
-  ])('beside a report of 0.5.0 from %s the change, the price is %s', async (when, price) => {
-    if (when === 'after') await write(yen);
-    await open({ report: true });
-    if (when === 'before') await write(yen);
-    await ageReports();
-    expect(priceOf(await open())).toBe(price);
-  });
-
-  test.each([false, true])('a refusal ends once a correction has put its change into use (report of 0.5.0: %s)', async (isOld) => {
+  test('a refusal ends once a correction has put its change into use', async () => {
     await open({ report: true });
     await write({ ...yen, other: 80 });
     await write({ currency: 'USD' });
-    if (isOld) await ageReports();
     expect(priceOf(await open({ schema: strict.extend({ other: z.number().max(50).optional() }) }))).toBe('1600 USD, mixed');
   });
 

@@ -25,7 +25,7 @@ export interface FlagMismatch {
   readonly project: string;
   readonly name: string;
   /**
-   * `undeclared` is only a hint, because older releases, browsers and programs without `report` may still read the flag.
+   * `undeclared` is only a hint, because browsers and programs without `report` may still read the flag.
    * Later releases may add kinds.
    */
   readonly kind: 'missing' | 'other-type' | 'undeclared';
@@ -74,7 +74,7 @@ export async function writeReport({ client, project, declaration, signal, isRepe
   const key = new FlagLayout(project).reports + namePart(application);
   const flags = Object.fromEntries([...declaration.flags].map(([name, { type }]) => [name, type]));
   const booleans = [...declaration.flags].flatMap(([name, { type, defaultValue }]) => (type === 'boolean' ? [[name, defaultValue]] : []));
-  // The defaults have their own field, because older releases drop a report whose `flags` they do not understand.
+  // The defaults have their own field, because 0.8.0 drops a report whose `flags` it does not understand.
   const report = { flags, defaults: booleans.length === 0 ? undefined : Object.fromEntries(booleans) };
   const text = JSON.stringify(report);
   const identity = client.context.identity || undefined;

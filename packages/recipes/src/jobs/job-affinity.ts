@@ -197,7 +197,7 @@ export class JobAffinity {
   #handOver(next = Number.POSITIVE_INFINITY): void {
     const { runtime } = this.#job.client;
     if (this.#hasFailedHere) {
-      // Leaves explicitly, because processes of version 0.3.0 do not take over a job just because its run has failed.
+      // Leaves explicitly, so that the others see a vacant job.
       void this.leave();
       this.#own = 0n;
       this.#mayReclaim = false;

@@ -20,7 +20,7 @@ import {
 import { recipeError } from '../core/errors.ts';
 import type { Problem } from '../core/listings/listing.ts';
 import type { JobKeys } from './layout.ts';
-import { isSamePattern, storedPattern } from './pattern.ts';
+import { isSamePattern } from './pattern.ts';
 import type { PatternHistory } from './pattern-history.ts';
 import { briefRun, type JobRun, runsMax, storedRun } from './run.ts';
 import { addRun, emptyRecord, type RunRecord, writeRecord } from './run-record.ts';
@@ -74,7 +74,7 @@ const shortErrorCharacters = 50;
 /** Reads and writes the keys of one schedule for a process that runs it. */
 export class JobStore {
   readonly #init: JobStoreInit;
-  /** Set to the error if the user may use only the record and the queue, which are the keys of version 0.1.0. */
+  /** Set to the error if the user may use only the record and the queue. */
   limitedBy: unknown;
   /** Set once the user could use all keys. A later denial then blocks the job, which would otherwise go on and ignore pauses. */
   #hadAllKeys = false;
@@ -266,11 +266,10 @@ export class JobStore {
     if (this.limitedBy !== undefined || isDeepStrictEqual(definition, job.definition)) return [];
     const name = this.#init.keys.definition;
     const { former } = this.#init.history;
-    const stored = { ...definition, ...storedPattern(definition) };
     return [
       txn()
         .if(unchanged(job, name))
-        .then(put(name, JSON.stringify(former.length === 0 ? stored : { ...stored, former }))),
+        .then(put(name, JSON.stringify(former.length === 0 ? definition : { ...definition, former }))),
     ];
   }
 

@@ -11,7 +11,7 @@ export const onceQueueRoot = 'conclave/once/queue/';
 /** Prefix of the runs that the coordinator of node-cron has claimed. */
 export const nodeCronRoot = 'conclave/node-cron/1/';
 
-/** Keys and prefixes of one schedule. Version 0.1.0 knows only `record` and `queue`. */
+/** Keys and prefixes of one schedule. A limited role has only `record` and `queue`. */
 export interface JobKeys {
   readonly record: string;
   /** Name of the lock. */

@@ -1,4 +1,4 @@
-import { isSamePattern, type Pattern, storedPattern } from './pattern.ts';
+import { isSamePattern, type Pattern } from './pattern.ts';
 import { lastOf } from './run-record.ts';
 import type { FormerPattern, StoredJob } from './stored-job.ts';
 import type { Timetable } from './timetable.ts';
@@ -28,9 +28,15 @@ export class PatternHistory {
     this.#timetable = timetable;
   }
 
-  /** Patterns before that of this process, oldest first, in the form in which they are stored. */
+  /** Patterns before that of this process, oldest first. */
   get former(): FormerPattern[] {
-    return this.#former.map((one) => ({ ...storedPattern(one), from: one.from, to: one.to }));
+    return this.#former.map(({ pattern, timezone, intervalMs, from, to }) => ({
+      pattern,
+      timezone,
+      ...(intervalMs && { intervalMs }),
+      from,
+      to,
+    }));
   }
 
   /**

@@ -58,15 +58,7 @@ export function isSamePattern(one: Pattern, other: Pattern): boolean {
   return one.pattern === other.pattern && one.timezone === other.timezone && one.intervalMs === other.intervalMs;
 }
 
-/**
- * Returns the form in which a pattern is stored. Releases up to 0.5.0 ignore `intervalMs`, and advise deleting a definition whose
- * pattern they cannot parse. An interval therefore stores its first time there, which they take for a date that has passed.
- */
-export function storedPattern({ pattern, timezone, intervalMs }: Pattern): Pattern {
-  return intervalMs === undefined ? { pattern, timezone } : { pattern: new Date(intervalMs).toISOString(), timezone, intervalMs };
-}
-
-/** Parses the result of {@link storedPattern}. @throws TypeError if it is invalid */
+/** Parses a stored pattern. Beside `intervalMs`, releases up to 0.8.0 store a date in 1970 as the text. @throws TypeError if it is invalid */
 export function readPattern(json: unknown): Pattern {
   const { pattern, timezone, intervalMs } = Object(json) as Record<string, unknown>;
   if (typeof pattern !== 'string' || typeof timezone !== 'string' || pattern.length + timezone.length > charactersMax)

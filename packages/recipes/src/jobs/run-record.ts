@@ -5,10 +5,7 @@ import type { Timetable } from './timetable.ts';
 /** First and last of consecutive scheduled times, in milliseconds since 1970. */
 type Span = readonly [from: number, to: number];
 
-/**
- * Progress of a schedule, in one key for the whole fleet. Version 0.1.0 shares it: it takes the first run as the progress, and
- * rewrites the record without the fields that it does not know.
- */
+/** Progress of a schedule, in one key for the whole fleet. In a record of 0.1.0, the first run is the progress. */
 export interface RunRecord {
   /** Time at which the schedule was first used. */
   readonly since: number;
@@ -70,7 +67,7 @@ function joined(spans: readonly Span[], timetable: Timetable): Span[] {
   return all;
 }
 
-/** Writes the spans as numbers, which are shorter than text and which version 0.1.0 reads as well. */
+/** Writes the spans as numbers, which are shorter than text. */
 export function writeRecord({ since, runs, done, hasMark, rank }: RunRecord): string {
   return JSON.stringify({
     format: 1,

@@ -50,7 +50,7 @@ export interface JobRun {
   /** Number of attempts that were cut short by closing the schedule or its client. `maxAttempts` does not count these. */
   readonly handovers: number;
   readonly token: string;
-  /** Null for a process of version 0.1.0, or with `identity: false`. */
+  /** Null for a run that 0.1.0 has recorded, or with `identity: false`. */
   readonly process: ProcessInfo | null;
   readonly startedAt: string;
   /** Null until no further attempt follows. */
@@ -75,7 +75,7 @@ export interface ScheduledRun {
   readonly result?: RunResult;
   /** Number of the latest attempt, from 1. */
   readonly attempt?: number;
-  /** Undefined for a process of version 0.1.0, or with `identity: false`. */
+  /** Undefined for a run that 0.1.0 has recorded, or with `identity: false`. */
   readonly process?: ProcessInfo | undefined;
   /** Whether `run` has requested it. */
   readonly isManual?: boolean;
@@ -136,7 +136,7 @@ function withAttempt(run: JobRun, end: Pick<JobAttempt, 'result' | 'endedAt'>): 
   return [...run.earlierAttempts, { attempt, process, startedAt, ...end, error }].slice(-earlierAttemptsMax);
 }
 
-/** Returns the stored form, which version 0.1.0 can read too. Leaves out every field that {@link readRun} can infer. */
+/** Returns the stored form. Leaves out every field that {@link readRun} can infer. */
 export function storedRun(run: JobRun): object {
   const { dueAt, token, startedAt, endedAt, error, result, attempt, failures, handovers, retryAt, request, earlierAttempts } = run;
   return {

@@ -160,7 +160,7 @@ function runAt(key: string, keys: JobKeys, json: unknown): JobRun {
   return run;
 }
 
-/** Joins the runs of the record with those that have keys. The record decides, because version 0.1.0 writes nothing else. */
+/** Joins the runs of the record with those that have keys. The record decides, because a limited role writes nothing else. */
 function scheduledRuns(record: RunRecord | undefined, keyed: readonly KeyedRun[]): Pick<StoredJob, 'scheduled' | 'slots' | 'withoutKey'> {
   const slots = new Map(keyed.map(({ key, run }) => [run.dueAt, key]));
   const withoutKey: JobRun[] = [];

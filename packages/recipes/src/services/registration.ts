@@ -252,7 +252,7 @@ export class Registration implements AsyncDisposable {
     return state === 'up' ? stateByHealth[this.#checker?.health.state ?? 'passing'] : state;
   }
 
-  /** The field `state` has the effective state, because callers of 0.1.0 read no other. */
+  /** The field `state` has the effective state, because callers read no other. */
   #write(values: InstanceValues): string | undefined {
     const { service, id, layout } = this.#init;
     const state = this.#stateOf(values);

@@ -29,7 +29,7 @@ export interface MemberEntry {
   readonly member: ShardMember;
   /** Time at which it joined, changed its list or began to leave, by its own clock. Null in the records of earlier releases. */
   readonly changedAt: string | null;
-  /** False if it has an older release or role, and so will not record its stop. */
+  /** False if it has an older role, and so will not record its stop. */
   readonly recordsPresence: boolean;
   readonly kv: KeyValue;
 }

@@ -37,8 +37,8 @@ export interface Contender {
   /** Id of the lease in hex. */
   readonly lease: string;
   /**
-   * Null for Go, version 0.1.0, `identity: false` and an owner that has got its lock. In an election, also for the releases and roles up
-   * to 0.3.0.
+   * Null for Go, `identity: false` and an owner that has got its lock. In an election, also for a role that may not write the records
+   * of presence.
    */
   readonly process: ProcessInfo | null;
   /** Time at which the process asked for the lock, by its own clock. It may have got the lock later. */

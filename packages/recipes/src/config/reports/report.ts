@@ -60,15 +60,15 @@ export interface ProcessRecord {
   readonly since: string | null;
   /** Revision up to which the process has accepted or refused all changes. */
   readonly revision: string;
-  /** Revision at which the process first read the store. Missing up to 0.5.0. */
-  readonly firstRevision: string | undefined;
-  /** Verdicts by revision, including those from before its start. Missing up to 0.5.0. */
-  readonly verdicts: ReadonlyMap<bigint, Verdict> | undefined;
+  /** Revision at which the process first read the store. */
+  readonly firstRevision: string;
+  /** Verdicts by revision, including those from before its start. */
+  readonly verdicts: ReadonlyMap<bigint, Verdict>;
   /** Number of keys in its layers at that revision. Shows whether it has seen a deletion. */
   readonly keys: number;
   readonly refusals: readonly Refusal[];
   readonly issues: readonly SettingIssue[];
-  /** False without `report: true`, and for a release that cannot take part in trials. */
+  /** False without `report: true`. */
   readonly hasTrials: boolean;
   readonly trial: TrialAnswer | undefined;
   /** Set in the last report of a process, so that a trial can tell its end from a crash. */
@@ -136,7 +136,7 @@ export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): readon
     const process = parseOnce(kv, problems, toProcess);
     const layers = byKey.get(key + layersSuffix);
     if (process === undefined) continue;
-    // The process may run an older release, or the path may have become secret since.
+    // The path may have become secret since the report was written.
     const shown = (message: string): string => {
       secrets ??= new Secrets(kvs);
       return secrets.withoutQuotes(names, message);
@@ -192,8 +192,8 @@ function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'l
     version,
     since: timeIn(since),
     revision: toDigits(revision),
-    firstRevision: firstRevision === undefined ? undefined : toDigits(firstRevision),
-    verdicts: verdicts === undefined ? undefined : verdictsIn(verdicts),
+    firstRevision: toDigits(firstRevision ?? revision),
+    verdicts: verdictsIn(verdicts),
     keys,
     refusals: listOf(refusals).map((one) => ({
       revision: toDigits(one['revision']),

@@ -31,7 +31,7 @@ export async function readWitnesses(
   const recorded = await withoutAccepted(inLayers, stored, active);
   const lasting = recorded.map(({ revision }) => BigInt(revision));
   return {
-    refused: [...lasting, ...all.flatMap((one) => refusedBy(one, false))],
+    refused: [...lasting, ...all.flatMap((one) => refusedBy(one))],
     used: withoutRefused(stored, recorded),
     verdictOn({ revision, changes, issues }) {
       // Other schemas may have accepted it. This one does not, and could otherwise not start.
@@ -44,9 +44,9 @@ export async function readWitnesses(
           !mayIgnore(one, revision, isReplaced) &&
           !overriddenBy(one, isForInstance ? [] : instances).some((path) => issues.some((issue) => areRelated(issue.path, pathIn(path)))),
       );
-      if (users.some((one) => ranAt(one, revision)) || processes.some((one) => one.verdicts?.get(revision) === 'accepted'))
+      if (users.some((one) => ranAt(one, revision)) || processes.some((one) => one.verdicts.get(revision) === 'accepted'))
         return 'accepted';
-      if (processes.some((one) => refusedBy(one, isReplaced).includes(revision))) return 'refused';
+      if (processes.some((one) => refusedBy(one).includes(revision))) return 'refused';
       return users.some(({ refusals }) => !refusals.some(({ isOpen }) => isOpen)) ? 'used' : undefined;
     },
   };
@@ -76,23 +76,20 @@ async function withoutAccepted(
   return changes.filter((one) => kept.includes(one) || unused.some(({ revision }) => revision === one.revision));
 }
 
-function ranAt({ firstRevision, createdAt }: ReportedProcess, revision: bigint): boolean {
-  return BigInt(firstRevision ?? createdAt) < revision;
+function ranAt({ firstRevision }: ReportedProcess, revision: bigint): boolean {
+  return BigInt(firstRevision) < revision;
 }
 
 /** Returns the revisions that a process knows to have been refused when they were written. */
-function refusedBy(process: ReportedProcess, includesReplaced: boolean): readonly bigint[] {
-  const { verdicts, refusals } = process;
-  if (verdicts !== undefined) return [...verdicts.keys()].filter((revision) => verdicts.get(revision) === 'refused');
-  const revisions = refusals.filter(({ isOpen }) => isOpen || includesReplaced).map(({ revision }) => BigInt(revision));
-  return revisions.filter((revision) => ranAt(process, revision));
+function refusedBy({ verdicts }: ReportedProcess): readonly bigint[] {
+  return [...verdicts.keys()].filter((revision) => verdicts.get(revision) === 'refused');
 }
 
 /** Returns whether a process lists a transaction as refused, or has no room left to list it. */
 function mayIgnore({ verdicts, refusals }: ReportedProcess, revision: bigint, isReplaced: boolean): boolean {
   // A closed refusal of a transaction that is still in the store means that a correction has put the rest into use.
   const since = refusals.filter((one) => BigInt(one.revision) >= revision && (one.isOpen || isReplaced));
-  return verdicts?.has(revision) === true || since.length >= refusalsMax || since.some((one) => BigInt(one.revision) === revision);
+  return verdicts.has(revision) || since.length >= refusalsMax || since.some((one) => BigInt(one.revision) === revision);
 }
 
 /** Returns the paths at which a process has values of its own, which would hide an invalid one. */

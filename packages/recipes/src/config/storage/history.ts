@@ -9,12 +9,11 @@ import { authorKeyOf, type Layers, type Layout, lastWriteOf, type Stored, subjec
 
 /** Change of one setting in one layer. */
 export interface ConfigChange {
-  // `kind`, `subject` and `action` are always set. They are optional so that programs written for 0.2.0 still compile.
-  readonly kind?: 'setting';
+  readonly kind: 'setting';
   /** Layer with its names, such as `service/prod/cart`, as in a `Change` of the operations. */
-  readonly subject?: string;
+  readonly subject: string;
   /** Effect on this setting, also if it was part of a rollback or an undo. */
-  readonly action?: 'set' | 'unset';
+  readonly action: 'set' | 'unset';
   readonly layer: StoredLayer;
   /** Path of the setting, such as `http.timeoutMs`. */
   readonly path: string;

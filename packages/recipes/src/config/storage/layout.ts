@@ -88,7 +88,7 @@ export function namesIn(parts: readonly string[]): readonly string[] | undefined
 /**
  * Keys of a layer and of those below it: `conclave/config/1/<layer>/<names>/<path>`, each with its value as JSON. For each key that
  * this recipe writes, the key `…/by` contains the author, and `…/note/by` the time and the reason. The latter has this ending
- * because 0.1.0 skips only such keys.
+ * because readers skip only such keys.
  */
 export class Layout {
   readonly #names: readonly string[];

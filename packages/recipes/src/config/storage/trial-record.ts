@@ -21,7 +21,7 @@ export interface TrialRecord {
   /** Paths that the final change marks as secret. */
   readonly secret: readonly string[];
   readonly isForced: boolean;
-  /** Set if the journal records the final change as an import. Releases up to 0.3.0 ignore it. */
+  /** Set if the journal records the final change as an import. */
   readonly isImport?: true;
   readonly stages: readonly string[];
   readonly soakMs: number;
@@ -46,7 +46,7 @@ export const trialTtlSeconds = 10;
 
 /** No path begins with a dot, and every release skips the key of a note. */
 const trialName = noteKeyOf('.trial');
-/** Ends the keys in the journal's entry of a trial that has changed nothing. They are never written, and older releases skip them. */
+/** Ends the keys in the journal's entry of a trial that has changed nothing. They are never written, and readers skip them. */
 const triedSuffix = '/trial/by';
 
 /** @param names - environment and service, and any further ones */
@@ -71,7 +71,7 @@ export function triedSettingIn(key: string): string | undefined {
   return key.endsWith(triedSuffix) && locate(key)?.rest.endsWith(triedSuffix) ? key.slice(0, -triedSuffix.length) : undefined;
 }
 
-/** Secret values are in base64, because older releases show the key of a note to everybody who may read it. */
+/** Secret values are in base64, so that a tool that shows the key of a note does not show them. */
 export function writeTrial({ edits, since, process, ...record }: TrialRecord): string {
   const stored = edits.map(({ path, text, isSecret }) =>
     isSecret && text !== undefined ? { path, base64: Buffer.from(text).toString('base64') } : { path, text },

@@ -9,7 +9,6 @@ import { keepsAll, type UnknownPath, UnknownPaths } from './unknown-paths.ts';
 
 /** Problem with a setting. */
 export interface ConfigIssue {
-  // `code` and `message` are always set. They are optional so that programs written for 0.2.0 still compile.
   /**
    * - `invalid-value`: the schema refuses a value in the store
    * - `unknown-setting`: a path or a value has no effect, for example because the schema does not have it
@@ -17,9 +16,9 @@ export interface ConfigIssue {
    *
    * Later releases may add codes.
    */
-  readonly code?: 'invalid-value' | 'unknown-setting' | 'secret-file-ignored';
+  readonly code: 'invalid-value' | 'unknown-setting' | 'secret-file-ignored';
   /** Path, origin and reason in one text. */
-  readonly message?: string;
+  readonly message: string;
   /** Path such as `http.timeoutMs`; empty if the issue concerns all settings together. */
   readonly path: string;
   readonly reason: string;

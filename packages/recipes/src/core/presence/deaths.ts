@@ -27,7 +27,7 @@ export interface Death {
 /** Service, schedule, group or election that has lost processes. */
 export interface Loss {
   readonly name: string;
-  /** Number of running processes, without those of version 0.3.0 and earlier. */
+  /** Number of running processes. */
   readonly running: number;
   /** Number of processes that have died, and were not replaced. */
   readonly missing: number;
@@ -140,12 +140,9 @@ export class DeathSweep {
   }
 }
 
-/**
- * Returns whether the counts justify listing all keys. More starts than marks means a crash. Version 0.3.0 writes only marks, which can
- * hide one, so small mixed fleets are listed too.
- */
+/** Returns whether the counts justify listing all keys. More starts than marks means a crash. */
 function mayHaveDeaths(starts: ListResult, marks: ListResult): boolean {
-  return starts.count > marks.count || (starts.count < marks.count && marks.count <= batchMax);
+  return starts.count > marks.count;
 }
 
 /** Starts of one name, sorted by whether they have a mark, and its summary. */

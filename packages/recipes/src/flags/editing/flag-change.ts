@@ -9,16 +9,15 @@ import type { FlagKeyKind, FlagLayout } from '../layout.ts';
 
 /** Change of a flag. */
 export interface FlagChange {
-  // `kind`, `subject`, `action` and `revision` are always set. They are optional so that programs written for 0.2.0 still compile.
-  readonly kind?: 'flag';
+  readonly kind: 'flag';
   /** Name of the project. */
-  readonly subject?: string;
+  readonly subject: string;
   /** Effect on this flag, also if it was part of an import, a rollback or an undo. */
-  readonly action?: FlagChange['did'];
+  readonly action: FlagChange['did'];
   /** Same as `action`. */
   readonly did: 'set' | 'remove' | 'kill' | 'revive';
   /** Null if the next change of the flag was made by a release before 0.3.0. */
-  readonly revision?: string | null;
+  readonly revision: string | null;
   readonly at: Date;
   /** Author, if specified. */
   readonly by: string | undefined;

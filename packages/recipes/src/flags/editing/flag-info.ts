@@ -16,14 +16,13 @@ export interface FlagInfo {
   readonly name: string;
   /** A killed boolean is `false`. In all other cases but `enabled`, callers get their default values. */
   readonly state: 'enabled' | 'disabled' | 'killed' | 'invalid';
-  // `description`, `audience` and `rules` are always set. They are optional so that programs written for 0.2.0 still compile.
-  readonly description?: string | null;
+  readonly description: string | null;
   /** Sentence that says who gets which variant, for attributes of the type that their rule compares. Its wording may change. */
-  readonly audience?: string;
+  readonly audience: string;
   /** Set if the flag is enabled and gives `false` to everyone. Custom rules are not examined, so a flag with one lacks it. */
   readonly isOffForAll?: true;
   /** Rules in their order, as `setRules` takes them. Empty if the flag cannot be evaluated. */
-  readonly rules?: readonly FlagRule[];
+  readonly rules: readonly FlagRule[];
   /** Null if the flag cannot be evaluated. */
   readonly definition: FlagDefinition | null;
   /** Stored text of a flag that cannot be evaluated, for repairing it; otherwise null. */

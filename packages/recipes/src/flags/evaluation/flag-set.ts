@@ -20,10 +20,9 @@ export interface FlagDetails<T> {
 
 /** Key that is invalid. */
 export interface FlagIssue {
-  // `code` and `message` are always set. They are optional so that programs written for 0.2.0 still compile.
-  readonly code?: 'invalid-value';
+  readonly code: 'invalid-value';
   /** Key and reason in one text. */
-  readonly message?: string;
+  readonly message: string;
   readonly key: string;
   readonly revision: bigint;
   readonly reason: string;

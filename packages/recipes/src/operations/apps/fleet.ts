@@ -190,7 +190,7 @@ export class Fleet {
       for (const app of [...this.usersOf('services', use.service), this.apps.get(use.service)]) if (app !== undefined) entryOf(app, use);
   }
 
-  /** A candidate of Go, or with an older release or role, is known only if its value names a process. */
+  /** A candidate of Go, or with an older role, is known only if its value names a process. */
   #addElections(elections: readonly ElectionInfo[]): void {
     const matches = elections.length === 0 ? undefined : this.#matches();
     for (const { name, leader, candidates } of elections)

@@ -320,8 +320,7 @@ function isConclave(inspection: MemberInspection | undefined): boolean {
 
 function releaseOf(inspection: MemberInspection | undefined): string | null {
   const [, release = null] = /^conclave_server_version\{server_version="([^"]+)"/m.exec(inspection?.metrics ?? '') ?? [];
-  // 0.2.0 calls itself 0.1.0, and 0.1.0 lacks the metric.
-  return release === '0.1.0' ? '0.2.0' : release;
+  return release;
 }
 
 function requestsOf(inspection: MemberInspection | undefined): number | null {

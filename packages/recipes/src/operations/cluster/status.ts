@@ -21,7 +21,7 @@ export interface MemberInfo {
   readonly peerUrls: readonly string[];
   /** Version of etcd, or of the etcd API that Conclave serves. */
   readonly version: string | null;
-  /** Release of Conclave. Null for etcd, for 0.1.0, and if its metrics cannot be read. */
+  /** Release of Conclave. Null for etcd, and if its metrics cannot be read. */
   readonly release?: string | null;
   /** Version of its data; null before 3.6. In a downgrade, it becomes the target once the older release can open the data. */
   readonly storageVersion?: string | null;
@@ -39,7 +39,7 @@ export interface MemberInfo {
   readonly quotaBytes: number | null;
   /** Size that counts towards the quota: that of the file for etcd, and the part in use for conclave-server. */
   readonly quotaUsedBytes: number | null;
-  /** Limit by which it compacts its history. Null for etcd, up to Conclave 0.5.0, and if its metrics cannot be read. */
+  /** Limit by which it compacts its history. Null for etcd, and if its metrics cannot be read. */
   readonly autoCompaction?: 'size' | 'retention' | 'none' | null;
   /** Number of keys that exist. Null if its metrics do not tell. In a feed, up to a minute old. */
   readonly keys?: number | null;

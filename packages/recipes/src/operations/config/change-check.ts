@@ -31,11 +31,10 @@ export interface SettingsCheck extends Listing {
   /** Issues of all services. */
   readonly issues: readonly SettingIssue[];
   readonly services: readonly CheckedService[];
-  // `edits` and `deleted` are always set. They are optional so that programs written for 0.3.0 still compile.
   /** Keys that would change, with their old and new values. Secrets are hidden. */
-  readonly edits?: readonly ChangeEdit[];
+  readonly edits: readonly ChangeEdit[];
   /** Paths that the layer would no longer set. */
-  readonly deleted?: readonly string[];
+  readonly deleted: readonly string[];
   /** Trial that the value has failed within the last week, if the user may read the journal. For a secret, that of any value of its path. */
   readonly failedTrial?: Change;
 }

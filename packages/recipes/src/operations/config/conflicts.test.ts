@@ -6,7 +6,7 @@ import { eventually } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
 
-type Step = (ops: Required<Operations>, client: Client) => Promise<unknown>;
+type Step = (ops: Operations, client: Client) => Promise<unknown>;
 
 const shared = { layer: 'shared' } as const;
 const environment = { layer: 'environment' } as const;

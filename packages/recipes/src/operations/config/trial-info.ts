@@ -32,7 +32,7 @@ export interface TrialProcess {
    * - `failed`: it has returned to the old value by itself.
    * - `waiting`: it has the old value, and may take part in a later stage.
    * - `unaffected`: its value would not change, for example because a variable overrides it.
-   * - `unsupported`: it lacks `report: true` or runs an older release, and gets the value at the end.
+   * - `unsupported`: it lacks `report: true`, and gets the value at the end.
    */
   readonly state: 'trying' | 'joining' | 'failed' | 'waiting' | 'unaffected' | 'unsupported';
   /** Reason of the failure, to follow the name of the process, such as `fails verify: no database`. Otherwise null. */

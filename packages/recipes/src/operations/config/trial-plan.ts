@@ -209,6 +209,6 @@ function whyNobody([environment, service]: readonly string[], processes: readonl
   if (processes.length === 0)
     return `no process of ${service} reports in the environment ${environment}, so none can try the value: check the names, start the service with the option report: true of config(), ${directly}`;
   if (processes.some(({ state }) => state === 'unsupported'))
-    return `the processes of ${service} whose value would change take part in no trials: pass report: true to config(), upgrade an older release, ${directly}`;
+    return `the processes of ${service} whose value would change take part in no trials: pass report: true to config(), ${directly}`;
   return `the value would change in no process of ${service}, because they have it already or a higher layer overrides it: ask why it has its value, ${directly}`;
 }

@@ -251,7 +251,7 @@ export class TrialRunner {
     if (this.#hasInstances) await this.#repeat(() => this.#checkInstances({ deadlineMs: callMs, signal }));
   }
 
-  /** Finds instances that stay down without their participant reporting it, because it runs 0.3.0 or registered them on another client. */
+  /** Finds instances that stay down without their participant reporting it, because it has registered them on another client. */
   async #checkInstances(options: RequestOptions): Promise<void> {
     const { runtime } = this.#client;
     const { signal } = this.#stop;

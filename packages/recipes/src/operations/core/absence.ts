@@ -34,7 +34,7 @@ export interface Absences {
   readonly absent?: readonly Absence[];
   /** Entries with processes that have died and were not replaced, or whose replacements have died too. */
   readonly losses?: readonly Loss[];
-  /** Names whose death would go unnoticed, because their processes have an older release or an older role. */
+  /** Names whose death would go unnoticed, because their processes have an older role. */
   readonly unrecorded?: readonly string[];
   /** Set if the user may not read all records, so that `absent` may be incomplete. */
   readonly recordsDenied?: Problem;

@@ -647,7 +647,7 @@ test.for([
   const { c, ops } = s;
   const [, job] = recipes as [Recipe, Recipe];
   const old = await s.login('old');
-  // Version 0.2.0 creates this record.
+  // A record that 0.2.0 has stored.
   await c.run(old.put('conclave/schedule/runs/cart', JSON.stringify({ format: 1, since: new Date(c.runtime.wall()), runs: [], done: [] })));
   await c.run(job.start(old));
   const canary = await s.login('cart');

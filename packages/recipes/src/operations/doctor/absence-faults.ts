@@ -47,8 +47,8 @@ export function withAbsentJobs(list: JobList, examination: Examination): Examina
     const { pause = null, nextAt = null, isOverdue = false } = jobs.get(absence.name) ?? {};
     const isUncertain = absence.isUncertain === true && !isOverdue;
     const unseen = isUncertain
-      ? 'a process with an older release or role has had this job too, and shows itself only by its next run'
-      : 'a process with an older release or role would show itself only by its next run';
+      ? 'a process with an older role has had this job too, and shows itself only by its next run'
+      : 'a process with an older role would show itself only by its next run';
     const next = pause === null ? `without a process, it misses the run at ${nextAt}` : 'it is paused';
     return {
       code: 'job-without-process',
@@ -146,7 +146,7 @@ function extended(
     died > 0 && `${counted(died, more)} died`,
     absent.length > died && `${counted(absent.length - died, more)} stopped`,
   ];
-  const blind = unrecorded.length === 0 ? '' : `; would not notice the death of ${names} (older release or role)`;
+  const blind = unrecorded.length === 0 ? '' : `; would not notice the death of ${names} (older role)`;
   const denial = recordsDenied && {
     gap: `cannot tell whether something has died, because ${recordsDenied.message}`,
     readable: recordsDenied.readable,

@@ -64,12 +64,11 @@ function consumerFaults({ name, oldestAt, isUnattended, isSlow, consumers }: Wor
   return faults;
 }
 
-function pauseFaults({ name, pause, isPausedForLong, consumers }: WorkQueueInfo, about: About): Fault[] {
-  if (!pause) return [];
-  const faults: Fault[] = [];
+function pauseFaults({ name, pause, isPausedForLong }: WorkQueueInfo, about: About): Fault[] {
+  if (!pause || !isPausedForLong) return [];
   const author = `paused by ${pause.by ?? 'an unknown person'} at ${pause.at ?? 'an unknown time'}${pause.reason ? `: ${pause.reason}` : ''}`;
-  if (isPausedForLong) {
-    faults.push({
+  return [
+    {
       ...about,
       code: 'queue-paused',
       severity: 'warning',
@@ -77,20 +76,8 @@ function pauseFaults({ name, pause, isPausedForLong, consumers }: WorkQueueInfo,
       evidence: [...about.evidence, author],
       cure: 'Resume it, unless the reason for the pause still holds.',
       command: commandLine('queues resume', [name]),
-    });
-  }
-  const ignoring = consumers.filter(({ ignoresPause }) => ignoresPause);
-  if (ignoring.length > 0) {
-    faults.push({
-      ...about,
-      code: 'pause-ignored',
-      severity: 'warning',
-      title: `The pause of the queue ${name} is ignored by ${counted(ignoring.length, 'consumer')}`,
-      evidence: [author, ...ignoring.map((one) => `${nameOf(one)} runs an older release, and may still take items`)],
-      cure: 'Stop these processes, or upgrade them.',
-    });
-  }
-  return faults;
+    },
+  ];
 }
 
 function itemFaults({ name, dead, isFull, pause, lastFailure }: WorkQueueInfo, about: About): Fault[] {

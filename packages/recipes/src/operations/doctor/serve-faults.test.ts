@@ -14,13 +14,13 @@ beforeAll(async () => {
 const goodBackup = { latestAt: 0, intervalMs: 1, isLate: false };
 const entry = (address: string, state = 'serving', backup: object | null = goodBackup) => ({
   address,
-  report: { release: '0.3.0', activity: { state, message: `it is ${state}` }, backup },
+  report: { release: '0.9.0', activity: { state, message: `it is ${state}` }, backup },
 });
 const pageOf = (entries: readonly unknown[], author?: string) => ({ author, text: JSON.stringify(entries) });
 
 /** Examines the healthy cluster with these machines, and with changes to its first member and to the whole. */
 function faultsOf(entries: readonly unknown[], first: Partial<MemberInfo> = {}, whole: Partial<ClusterStatus> = {}) {
-  const members = healthy.members.map((member, at) => ({ ...member, name: 'abc'[at]!, release: '0.3.0', ...(at === 0 && first) }));
+  const members = healthy.members.map((member, at) => ({ ...member, name: 'abc'[at]!, release: '0.9.0', ...(at === 0 && first) }));
   return examineCluster({ ...healthy, members, machines: machinesOf([pageOf(entries)]), ...whole }).faults;
 }
 
@@ -43,11 +43,11 @@ test('the doctor makes one finding of a warning that all machines give', () => {
 });
 
 test('the doctor shows the release of each member, the work of the machines and the age of the latest backup', () => {
-  const members = healthy.members.map((member, at) => ({ ...member, name: 'abc'[at]!, release: at === 0 ? '0.4.0' : '0.3.0' }));
+  const members = healthy.members.map((member, at) => ({ ...member, name: 'abc'[at]!, release: at === 0 ? '1.0.0' : '0.9.0' }));
   const backup = { ...goodBackup, latestAt: Date.parse(healthy.checkedAt) - 5 * 60_000 };
   const machines = machinesOf([pageOf([entry('a'), entry('b', 'defragmenting', backup)])]);
   expect(examineCluster({ ...healthy, members, machines }).summary).toContain(
-    'Conclave 0.3.0 (b, c) and 0.4.0 (a), b defragmenting, latest backup 5 minutes old',
+    'Conclave 0.9.0 (b, c) and 1.0.0 (a), b defragmenting, latest backup 5 minutes old',
   );
 });
 
@@ -63,14 +63,14 @@ test('the doctor warns of two voting members, but only under serve', () => {
 });
 
 test('the doctor shows mixed releases without a finding', () => {
-  const members = healthy.members.map((member, at) => ({ ...member, release: ['0.3.0', '0.2.0', null][at] ?? null }));
+  const members = healthy.members.map((member, at) => ({ ...member, release: ['0.9.0', '0.8.0', null][at] ?? null }));
   expect(examineCluster({ ...healthy, members })).toMatchObject({
     faults: [],
-    summary: expect.stringContaining('Conclave 0.2.0 and 0.3.0'),
+    summary: expect.stringContaining('Conclave 0.8.0 and 0.9.0'),
   });
 });
 
-test('a feed of the status follows the release of a member within seconds, and knows that 0.2.0 calls itself 0.1.0', async () => {
+test('a feed of the status follows the release of a member within seconds', async () => {
   await using c = await cluster({ size: 1 });
   const client = await c.client({ log: false });
   const inspect = vi.spyOn(Object.getPrototypeOf(client.maintenance.at('m1')), 'inspect');
@@ -78,17 +78,17 @@ test('a feed of the status follows the release of a member within seconds, and k
   const report = (version: string) =>
     inspect.mockResolvedValue({ certificates: [], metrics: `conclave_server_version{server_version="${version}"} 1\n` });
   let release: string | null | undefined;
-  report('0.1.0');
+  report('0.8.0');
   operations(client)
     .cluster.watch()
     .subscribe(({ members }) => {
       release = members[0]?.release;
     });
   await c.advance(1_000);
-  expect(release).toBe('0.2.0');
-  report('0.3.0');
+  expect(release).toBe('0.8.0');
+  report('0.9.0');
   await c.advance(6_000);
-  expect(release).toBe('0.3.0');
+  expect(release).toBe('0.9.0');
 });
 
 test('under serve, the doctor advises no step that serve takes by itself', () => {

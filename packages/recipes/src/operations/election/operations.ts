@@ -21,7 +21,7 @@ import { type Absences, absencesIn, type ForgetOptions, forget, forgetTable } fr
 /** Election with at least one candidate. */
 export interface ElectionInfo {
   readonly name: string;
-  /** `unknown` if no candidate has a value. It may then be a lock of Go or of 0.1.0. */
+  /** `unknown` if no candidate has a value. It may then be a lock of Go. */
   readonly kind: 'election' | 'unknown';
   /** Null while the election is blocked. A new leader has a higher token. */
   readonly leader: Contender | null;

@@ -56,7 +56,7 @@ export function turnedOn({ project, layout, compiler, kvs }: Project, change: In
       found.push({ isByDefault: false, text: `This turns ${name} on. ${next.audience}` });
     const declared = defaultsOf(reports?.get(name)?.filter(({ defaultValue }) => defaultValue === true) ?? []);
     const reach = reachOfDefault(next);
-    const wasOn = decides(old) && sharedResultOf(old.definition, old.rules ?? []) === 'on';
+    const wasOn = decides(old) && sharedResultOf(old.definition, old.rules) === 'on';
     if (declared !== undefined && reach !== undefined && !wasOn && ![reach, 'everyone'].includes(reachOfDefault(old) ?? ''))
       found.push({
         isByDefault: true,
@@ -83,5 +83,5 @@ function decides(flag: FlagInfo | undefined): flag is FlagInfo & { readonly defi
 function reachOfDefault(flag: FlagInfo | undefined): string | undefined {
   if (flag?.state === 'killed') return undefined;
   if (!decides(flag)) return 'everyone';
-  return leavesToCallers(flag.definition, flag.rules ?? []) ? 'the users to whom no rule gives a variant' : undefined;
+  return leavesToCallers(flag.definition, flag.rules) ? 'the users to whom no rule gives a variant' : undefined;
 }

@@ -53,7 +53,7 @@ export interface OnceInfo {
   readonly name: string;
   readonly state: 'running' | 'done';
   readonly token: string;
-  /** Null for version 0.1.0, a mark written by hand, and a client with `identity: false`. */
+  /** Null for a mark of 0.1.0, a mark written by hand, and a client with `identity: false`. */
   readonly process: ProcessInfo | null;
   /** While the body runs, the time at which its process asked for the lock. */
   readonly startedAt: string | null;
@@ -99,7 +99,7 @@ export function jobQuery(selection: Selection, client: Namespace): ListQuery<{ r
       const marked = lastProcessesIn(all);
       const listed = [...parsed].map(([name, { stored }]) => listedOf(name, stored, marked.get(name)));
       const { absent = [], ...unknown } = absencesIn(all, listed, problems);
-      // The record of a job stays if a process with an older release or role has removed the job.
+      // The record of a job stays if a process with an older role has removed the job.
       const kept = absent.filter(({ name }) => parsed.has(name));
       const jobs = [...parsed].map(([name, job]) => infoOf(name, job, client.runtime.wall()));
       return { jobs, ...(kept.length > 0 && { absent: kept }), ...unknown };
@@ -119,7 +119,7 @@ function listedOf(
 ): Listed {
   const keys = keysOf(name);
   const manualKv = isManualLast ? kvs.get(keys.manual + manual?.request?.revision) : undefined;
-  // Version 0.3.0 has marks, but its manual runs do not say so.
+  // The manual runs that 0.3.0 has recorded do not say whether their process had a mark.
   const isManualUnmarked =
     manualKv !== undefined && !(parseRecord(manualKv, [], Object)?.hasMark ?? isDeepStrictEqual(manual?.process ?? undefined, marked));
   const lastRun = isManualUnmarked ? manualKv : record?.runs[0] && kvs.get(keys.record);

@@ -19,7 +19,7 @@ export interface QueueConsumerInfo {
   readonly isFull?: boolean;
   /** True if a body is 10 s past its time limit or, without a limit, has run for 5 minutes. */
   readonly isHung?: boolean;
-  /** True if it is of a release that takes items from a paused queue. */
+  /** Never set, because every consumer obeys a pause. */
   readonly ignoresPause?: boolean;
 }
 
@@ -29,7 +29,7 @@ const hungMs = 300_000;
 const graceMs = 10_000;
 
 /** Describes the consumers among some keys. A key without a lease was written by hand, and is none. */
-export function consumersIn(kvs: readonly KeyValue[], nowMs: number): Required<QueueConsumerInfo>[] {
+export function consumersIn(kvs: readonly KeyValue[], nowMs: number): Required<Omit<QueueConsumerInfo, 'ignoresPause'>>[] {
   return kvs
     .filter(({ lease }) => lease !== 0n)
     .map((kv) => {
@@ -46,7 +46,6 @@ export function consumersIn(kvs: readonly KeyValue[], nowMs: number): Required<Q
         timeLimitMs,
         isFull: fields['wants'] === 0,
         isHung: isHung(busySince, timeLimitMs, nowMs),
-        ignoresPause: fields['pauses'] !== true,
       };
     });
 }

@@ -269,7 +269,7 @@ export class WorkQueueOperations {
   }
 
   /**
-   * Keeps consumers from taking items, except those with `ignoresPause`. Running items finish, and `add` still works.
+   * Keeps consumers from taking items. Running items finish, and `add` still works.
    *
    * @throws ConclaveError `invalid-argument` for an unknown queue, …
    */
