@@ -1,5 +1,3 @@
-import { sampleOf } from '../../packages/testkit/src/proof-size.ts';
-
 /** Commit of each released version, oldest first. The proofs build these commits from the history. */
 export const versions = {
   '0.0.0': '25cf86d',
@@ -21,9 +19,4 @@ export const lastRelease: string = Object.values(versions).at(-1)!;
 /** Returns the commits of a version and of all later ones, oldest first. */
 export function commitsSince(first: Version): string[] {
   return Object.values(versions).slice(Object.keys(versions).indexOf(first));
-}
-
-/** Like {@link commitsSince}, but a sample takes only three earlier releases before the last, so that a release adds no time to CI. */
-export function sampleOfCommitsSince(first: Version): string[] {
-  return [...sampleOf(commitsSince(first).slice(0, -1), 3), lastRelease];
 }

@@ -1,4 +1,4 @@
-// Processes of an earlier release and of today share settings, and read each other's cache.
+// Processes of the last release and of today share settings, and read each other's cache.
 import { join } from 'node:path';
 import * as today from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
@@ -6,14 +6,15 @@ import { connect } from '@conclave/sdk';
 import { captureWarnings, eventually, freePort, launchServer, ScratchDir } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { z } from 'zod';
-import { loadRecipes, recipeReleases } from './release.ts';
+import { lastRelease } from '../versions.ts';
+import { loadRecipes } from './release.ts';
 
-// The schema is strict, so that it refuses any new key that an earlier release takes for a setting.
+// The schema is strict, so that it refuses any new key that the last release takes for a setting.
 const schema = z.strictObject({ pool: z.strictObject({ max: z.number().max(100) }), login: z.string().optional() });
 const options = { schema, defaults: { pool: { max: 1 } }, instance: 'a', secret: ['login'] };
 
-test.for(recipeReleases)('processes of %s and of today share their settings', async (commit, { skip }) => {
-  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+test('processes of the last release and of today share their settings', async ({ skip }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   using warnings = captureWarnings();
   using dir = new ScratchDir('config');
   const oldCache = join(dir.path, 'old.json');

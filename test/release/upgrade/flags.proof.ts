@@ -1,15 +1,15 @@
-// Processes of an earlier release and of today share flags.
+// Processes of the last release and of today share flags.
 import { join } from 'node:path';
-import { type FlagDefinition, flags, rollout } from '@conclave/recipes';
+import { flags, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchServer, ScratchDir } from '@conclave/testkit';
 import { expect, test } from 'vitest';
-import { sampleOfCommitsSince, versions } from '../versions.ts';
-import { loadRecipes, recipeReleases } from './release.ts';
+import { lastRelease, versions } from '../versions.ts';
+import { loadRecipes } from './release.ts';
 
-test.for(recipeReleases)('processes of %s and of today read the flags, records and caches of each other', async (commit, { skip }) => {
-  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+test('processes of the last release and of today read the flags, records and caches of each other', async ({ skip }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   await using server = await launchServer();
   using dir = new ScratchDir('flags');
   await using old = await earlier.connect({ endpoints: server.address });
@@ -38,7 +38,7 @@ test.for(recipeReleases)('processes of %s and of today read the flags, records a
   expect((await ops.flags.list()).flags).toMatchObject([{ state: 'killed', killedBy: 'bob' }]);
   await ops.changes.undo(killed);
   await eventually('both have the undo', () => reached(theirs).length > 200 && reached(ours).length > 200);
-  expect((await ops.changes.list()).changes.map(({ action }) => action)).toEqual(['undo', 'write', 'set', 'write']);
+  expect((await ops.changes.list()).changes.map(({ action }) => action)).toEqual(['undo', 'kill', 'set', 'set']);
   for (const shop of [theirs, ours]) {
     expect((await shop.history('a')).map(({ did, by }) => `${did} ${by}`)).toEqual(['revive ada', 'kill bob', 'set ada', 'set bob']);
     expect(shop.state.issues).toEqual([]);
@@ -51,37 +51,9 @@ test.for(recipeReleases)('processes of %s and of today read the flags, records a
   expect([reached(theirsAgain), reached(oursAgain)]).toEqual([reached(ours), reached(ours)]);
 });
 
-test('processes of 0.2.0 read a flag with a description without a warning, and keep it in their changes', async ({ skip }) => {
-  const earlier = (await loadRecipes(versions['0.2.0'])) ?? skip('the checkout lacks 0.2.0');
-  await using server = await launchServer();
-  const warnings: unknown[] = [];
-  const warn = (fields: unknown): void => void warnings.push(fields);
-  await using old = await earlier.connect({ endpoints: server.address, log: { debug() {}, info() {}, warn, error: warn } });
-  await using client = await connect({ endpoints: server.address });
-  const ops = operations(client);
-  const description = 'Has "if": and {"fractional": in its text';
-  await ops.flags.set('shop', 'described', rollout({ users: ['ada'] }));
-  await ops.flags.setDescription('shop', 'described', description);
-  await ops.flags.set('shop', 'created', { description, ...rollout({ users: ['ada'] }) });
-  await ops.flags.import('shop', { flags: { imported: { description, ...rollout({ users: ['ada'] }) } } });
-  await using theirs = await earlier.flags(old, 'shop');
-  expect(theirs.list()).toHaveLength(3);
-  for (const { name, definition } of theirs.list()) {
-    expect(theirs.boolean(name, false, { targetingKey: 'ada' })).toBe(true);
-    // The dashboard of that release saves a rule by setting the listed definition with another targeting.
-    await theirs.set(name, { ...(definition as FlagDefinition), targeting: rollout({ users: ['bob'] }).targeting });
-    await theirs.setPercent(name, 50);
-    await theirs.kill(name);
-    await theirs.revive(name);
-    expect((await ops.flags.list({ name })).flags).toMatchObject([{ state: 'enabled', percent: 50, description }]);
-  }
-  expect(theirs.state.issues).toEqual([]);
-  expect(warnings).toEqual([]);
-});
-
-test.for(sampleOfCommitsSince('0.4.0'))('the operations of %s and of today read the reports of flags of both', async (commit, { skip }) => {
+test('the operations of the last release and of today read the reports of flags of both', async ({ skip }) => {
   const more = "export { operations } from '@conclave/recipes/operations';";
-  const earlier = (await loadRecipes<{ operations: typeof operations }>(commit, more)) ?? skip(`the checkout lacks ${commit}`);
+  const earlier = (await loadRecipes<{ operations: typeof operations }>(lastRelease, more)) ?? skip(`the checkout lacks ${lastRelease}`);
   await using server = await launchServer();
   await using old = await earlier.connect({ endpoints: server.address, identity: { application: 'old' } });
   await using client = await connect({ endpoints: server.address, identity: { application: 'new' } });

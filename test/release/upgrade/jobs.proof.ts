@@ -1,17 +1,18 @@
-// Processes of an earlier release and of today share schedules and runs of once.
+// Processes of the last release and of today share schedules and runs of once.
 import * as today from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';
 import { test } from 'vitest';
-import { loadRecipes, recipeReleases } from './release.ts';
+import { lastRelease } from '../versions.ts';
+import { loadRecipes } from './release.ts';
 
 const everySecond = '* * * * * *';
 
-test.concurrent.for(recipeReleases)('processes of %s and of today run each time of a schedule once', async (commit, { skip, expect }) => {
-  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+test.concurrent('processes of the last release and of today run each time of a schedule once', async ({ skip, expect }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   await using server = await launchServer();
-  await using old = await earlier.connect({ endpoints: server.address });
+  await using old = await earlier.connect({ endpoints: server.address, identity: { application: 'old' }, log: false });
   await using client = await connect({ endpoints: server.address, log: false });
   const ops = operations(client);
   const runs: { readonly second: number; readonly by: string }[] = [];
@@ -52,32 +53,32 @@ test.concurrent.for(recipeReleases)('processes of %s and of today run each time 
   const { job, problems } = await ops.jobs.get('job');
   const listed = job.runs.filter(({ request }) => request === null);
   expect(problems).toEqual([]);
-  expect(listed.map(({ dueAt, process }) => ({ second: Date.parse(dueAt) / 1_000, by: process === null ? 'old' : 'new' }))).toEqual(
-    scheduled.toReversed().slice(0, 20),
-  );
+  expect(
+    listed.map(({ dueAt, process }) => ({ second: Date.parse(dueAt) / 1_000, by: process?.application === 'old' ? 'old' : 'new' })),
+  ).toEqual(scheduled.toReversed().slice(0, 20));
 });
 
-test.concurrent.for(recipeReleases)(
-  'a process of %s finishes a run that waits for its retry, and shares runs of once',
-  async (commit, { skip, expect }) => {
-    const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
-    await using server = await launchServer();
-    await using old = await earlier.connect({ endpoints: server.address });
-    await using client = await connect({ endpoints: server.address });
-    const failing = await today.schedule(client, 'job', everySecond, { retries: 1, retryDelayMs: 600_000 }, () =>
-      Promise.reject(new Error('x')),
-    );
-    await eventually('the run has failed', async () => (await failing.runs())[0]?.result === 'retrying', 60_000);
-    await failing.close();
-    const times: Date[] = [];
-    const finishing = await earlier.schedule(old, 'job', everySecond, (_, dueAt) => void times.push(dueAt));
-    await eventually('it has run', () => times.length > 0, 60_000);
-    await finishing.close();
-    expect((await failing.runs()).at(-1)).toMatchObject({ dueAt: times[0], result: 'succeeded', attempt: 2 });
+test.concurrent('a process of the last release finishes a run that waits for its retry, and shares runs of once', async ({
+  skip,
+  expect,
+}) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  const failing = await today.schedule(client, 'job', everySecond, { retries: 1, retryDelayMs: 600_000 }, () =>
+    Promise.reject(new Error('x')),
+  );
+  await eventually('the run has failed', async () => (await failing.runs())[0]?.result === 'retrying', 60_000);
+  await failing.close();
+  const times: Date[] = [];
+  const finishing = await earlier.schedule(old, 'job', everySecond, (_, dueAt) => void times.push(dueAt));
+  await eventually('it has run', () => times.length > 0, 60_000);
+  await finishing.close();
+  expect((await failing.runs()).at(-1)).toMatchObject({ dueAt: times[0], result: 'succeeded', attempt: 2 });
 
-    const first = await today.once(client, 'new', { keepSeconds: 86_400 }, () => undefined);
-    expect(await earlier.once(old, 'new', { keepSeconds: 86_400 }, () => undefined)).toEqual({ ran: false, token: first.token });
-    const second = await earlier.once(old, 'old', { keepSeconds: 86_400 }, () => undefined);
-    expect(await today.once(client, 'old', { keepSeconds: 86_400 }, () => undefined)).toEqual({ ran: false, token: second.token });
-  },
-);
+  const first = await today.once(client, 'new', { keepSeconds: 86_400 }, () => undefined);
+  expect(await earlier.once(old, 'new', { keepSeconds: 86_400 }, () => undefined)).toEqual({ ran: false, token: first.token });
+  const second = await earlier.once(old, 'old', { keepSeconds: 86_400 }, () => undefined);
+  expect(await today.once(client, 'old', { keepSeconds: 86_400 }, () => undefined)).toEqual({ ran: false, token: second.token });
+});

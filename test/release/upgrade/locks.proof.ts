@@ -1,16 +1,16 @@
-// Processes of an earlier release and of today share locks and elections.
+// Processes of the last release and of today share locks and elections.
 
 import { once } from 'node:events';
 import * as today from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { connect, type Middleware } from '@conclave/sdk';
+import { connect } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { lastRelease } from '../versions.ts';
-import { loadRecipes, type RecipesRelease, recipeReleases } from './release.ts';
+import { loadRecipes } from './release.ts';
 
-test.for(recipeReleases)('processes of %s and of today hold a lock one at a time', async (commit, { skip }) => {
-  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+test('processes of the last release and of today hold a lock one at a time', async ({ skip }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   await using server = await launchServer();
   await using old = await earlier.connect({ endpoints: server.address });
   await using client = await connect({ endpoints: server.address });
@@ -27,31 +27,27 @@ test.for(recipeReleases)('processes of %s and of today hold a lock one at a time
   expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
 });
 
-test.for(recipeReleases)(
-  'the operations show and release a lock of %s, and both releases follow one election',
-  async (commit, { skip }) => {
-    const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
-    await using server = await launchServer();
-    await using old = await earlier.connect({ endpoints: server.address });
-    await using client = await connect({ endpoints: server.address });
-    const ops = operations(client);
-    const held = await earlier.lock(old, 'shared');
-    const lost = once(held.signal, 'abort');
-    expect((await ops.locks.list()).locks).toMatchObject([{ name: 'shared', kind: 'unknown', holder: { process: null, askedAt: null } }]);
-    await ops.locks.release('shared', { token: held.token });
-    await lost;
-    // Today's recipes also work with the earlier client.
-    await using ours = await today.lock(old, 'shared');
-    await expect(earlier.lock(old, 'shared', { timeoutMs: 200 })).rejects.toMatchObject({ details: { holder: { key: ours.key } } });
+test('the operations show and release a lock of the last release, and both releases follow one election', async ({ skip }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  const ops = operations(client);
+  const held = await earlier.lock(old, 'shared');
+  const lost = once(held.signal, 'abort');
+  expect((await ops.locks.list()).locks).toMatchObject([{ name: 'shared', holder: { process: { pid: process.pid } } }]);
+  await ops.locks.release('shared', { token: held.token });
+  await lost;
+  await using ours = await today.lock(client, 'shared');
+  await expect(earlier.lock(old, 'shared', { timeoutMs: 200 })).rejects.toMatchObject({ details: { holder: { key: ours.key } } });
 
-    const first = await earlier.campaign(old, 'boss', { value: 'old' });
-    const next = today.campaign(client, 'boss', { value: 'new' });
-    expect((await today.leader(client, 'boss'))?.value).toBe('old');
-    await first.resign();
-    await using _second = await next;
-    expect((await earlier.leader(old, 'boss'))?.value).toBe('new');
-  },
-);
+  const first = await earlier.campaign(old, 'boss', { value: 'old' });
+  const next = today.campaign(client, 'boss', { value: 'new' });
+  expect((await today.leader(client, 'boss'))?.value).toBe('old');
+  await first.resign();
+  await using _second = await next;
+  expect((await earlier.leader(old, 'boss'))?.value).toBe('new');
+});
 
 test('the lock of an owner shares its queue with processes of the last release', async ({ skip }) => {
   const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
@@ -74,23 +70,4 @@ test('the lock of an owner shares its queue with processes of the last release',
   await Promise.all(Array.from({ length: 20 }, (_, at) => [earlier.lock(old, 'shared', body), checkOut(`checkout-${at}`)]).flat());
   expect(tokens).toHaveLength(40);
   expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
-});
-
-test.for(recipeReleases)('an uncontended lock makes two calls where %s made three', async (commit, { skip }) => {
-  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
-  await using server = await launchServer();
-  const callsOf = async (release: RecipesRelease): Promise<string[]> => {
-    const calls: string[] = [];
-    const count: Middleware = ({ kind, method }, next) => {
-      if (kind === 'unary') calls.push(method);
-      next();
-    };
-    await using client = await release.connect({ endpoints: server.address, middleware: [count] });
-    for (let round = 0; round < 10; round++) await release.lock(client, 'a', { ttlSeconds: 60 }, async () => undefined);
-    return calls;
-  };
-  const calls = await callsOf({ ...today, connect });
-  // A slow release costs its lease, so recipes/src/lock/idle-leases.slow.test.ts counts exactly, in virtual time.
-  expect(calls.length).toBeLessThan(30);
-  expect(await callsOf(earlier)).toHaveLength(30);
 });

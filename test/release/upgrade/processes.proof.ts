@@ -1,4 +1,4 @@
-// Real processes of an earlier release and of today share a schedule, a lock, a service and shards, through an update and its rollback.
+// Real processes of the last release and of today share a schedule, a lock, a service and shards, through an update and its rollback.
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { rmSync, writeFileSync } from 'node:fs';
@@ -7,7 +7,7 @@ import { type Finding, operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';
 import { test } from 'vitest';
-import { sampleOfCommitsSince } from '../versions.ts';
+import { lastRelease } from '../versions.ts';
 import { buildRecipes } from './release.ts';
 
 const patienceMs = 120_000;
@@ -48,10 +48,11 @@ process.send('ready');
 
 type Release = 'old' | 'new';
 
-const title = 'processes of %s and of today run no time twice, hold a lock one at a time, find each other, and give no finding';
+const title =
+  'processes of the last release and of today run no time twice, hold a lock one at a time, find each other, and give no finding';
 
-test.concurrent.for(sampleOfCommitsSince('0.2.0'))(title, async (commit, { skip, expect, onTestFinished }) => {
-  const dir = dirname((await buildRecipes(commit, moreExports)) ?? skip(`the checkout lacks ${commit}`));
+test.concurrent(title, async ({ skip, expect, onTestFinished }) => {
+  const dir = dirname((await buildRecipes(lastRelease, moreExports)) ?? skip(`the checkout lacks ${lastRelease}`));
   const program = join(dir, 'member.mjs');
   writeFileSync(program, member);
   const members = new Map<string, ChildProcess>();

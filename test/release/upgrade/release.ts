@@ -4,7 +4,6 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync }
 import { dirname, join, resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { type BuildOptions, build } from 'esbuild';
-import { versions } from '../versions.ts';
 
 /** The server of a commit. */
 export interface Release {
@@ -56,9 +55,6 @@ export async function buildCommand(commit: string): Promise<string | undefined> 
   await buildProgram('server', 'serve/backup-process/main');
   return await buildProgram('cli', 'main');
 }
-
-/** Releases from before the operations, whose records name no process. */
-export const recipeReleases: readonly string[] = [versions['0.1.0'], '5237666'];
 
 /** The SDK's `connect` and the recipes of a commit, with today's types. */
 export type RecipesRelease = typeof import('@conclave/recipes') & Pick<typeof import('@conclave/sdk'), 'connect'>;

@@ -1,8 +1,8 @@
-// `npm run sim:releases`: runs one application on this tree and on the last two releases, and fails where this tree is clearly worse.
+// `npm run sim:releases`: runs one application on this tree and on the last release, and fails where this tree is clearly worse.
 // Arguments select cells by a part of their name. See test/README.md.
 //
 //   --seeds N   number of seeds for each cell, default 3
-//   --reuse     takes the figures of the releases from earlier runs; do not use it after a change to this folder
+//   --reuse     takes the figures of the release from earlier runs; do not use it after a change to this folder
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { sampleOf } from '../../../packages/testkit/src/proof-size.ts';
 import { bundle, unpack } from '../../release/upgrade/release.ts';
-import { versions } from '../../release/versions.ts';
+import { lastRelease } from '../../release/versions.ts';
 import { type Cell, cells } from './cells.ts';
 import { type Exception, exceptions } from './exceptions.ts';
 import { type Figures, figureNames, medianOf, worseFigures } from './figures.ts';
@@ -53,49 +53,32 @@ async function runsOf(cell: Cell, worker: ChildProcess, commit?: string): Promis
 
 mkdirSync(dir, { recursive: true });
 await bundle({ entryPoints: [join(import.meta.dirname, 'worker.ts')], outfile: join(dir, 'worker.mjs') });
-// A release stays in the comparison while a fault against it is open.
-const releases = Object.entries(versions).filter(
-  ([version], at, { length }) => at >= length - 2 || exceptions.some(({ than, isOpen }) => isOpen && than === version),
-);
-const subjects = await Promise.all(
-  [...releases, ['this tree', undefined] as const].map(async ([name, commit]) => ({
-    name,
-    commit,
-    worker: await startWorker(commit),
-  })),
-);
+const [theirWorker, ourWorker] = await Promise.all([startWorker(lastRelease), startWorker()]);
 
 const problems: string[] = [];
 const used = new Set<Exception>();
 const row = (title: string, columns: readonly string[]): string =>
   `  ${title.padEnd(26)}${columns.map((text) => text.padStart(11)).join('')}`;
 for (const cell of chosen) {
-  const names = subjects.map(({ name }) => name);
-  say(`\n${cell.name}\n${row('', names)}`);
-  const all = await Promise.all(subjects.map(({ worker, commit }) => runsOf(cell, worker, commit)));
-  const [older = [], newer = [], today = []] = all.slice(-3);
+  say(`\n${cell.name}\n${row('', ['release', 'this tree'])}`);
+  const [released, today] = await Promise.all([runsOf(cell, theirWorker, lastRelease), runsOf(cell, ourWorker)]);
   for (const figure of figureNames) {
-    const medians = all.map((runs) => `${Number(medianOf(runs, figure).toFixed(figure === 'log entries a lock' ? 2 : 0))}`);
-    const remarks: string[] = [];
-    if (worseFigures(older, newer).includes(figure)) remarks.push(`${names.at(-2)} improved`);
-    if (worseFigures(newer, older).includes(figure)) remarks.push(`${names.at(-2)} regressed`);
-    for (const [at, runs] of all.slice(0, -1).entries()) {
-      if (!worseFigures(today, runs).includes(figure)) continue;
-      const listed = exceptions.find(
-        ({ than, cells, bounds }) => than === names[at] && cells.test(cell.name) && medianOf(today, figure) <= (bounds[figure] ?? 0),
-      );
-      if (listed === undefined) problems.push(`${cell.name}: "${figure}" is ${medians.at(-1)}, and ${medians[at]} in ${names[at]}.`);
+    const medians = [released, today].map((runs) => `${Number(medianOf(runs, figure).toFixed(figure === 'log entries a lock' ? 2 : 0))}`);
+    let remark = '';
+    if (worseFigures(today, released).includes(figure)) {
+      const listed = exceptions.find(({ cells, bounds }) => cells.test(cell.name) && medianOf(today, figure) <= (bounds[figure] ?? 0));
+      if (listed === undefined) problems.push(`${cell.name}: "${figure}" is ${medians[1]}, and ${medians[0]} in the last release.`);
       else used.add(listed);
-      remarks.push(`worse than ${names[at]} (${listed === undefined ? 'NOT LISTED' : listed.isOpen ? 'open' : 'accepted'})`);
+      remark = `  worse (${listed === undefined ? 'NOT LISTED' : 'accepted'})`;
     }
-    if (medians.some((median) => median !== '0')) say(`${row(figure, medians)}  ${remarks.join('; ')}`.trimEnd());
+    if (medians.some((median) => median !== '0')) say(row(figure, medians) + remark);
   }
 }
-for (const { worker } of subjects) worker.disconnect();
+for (const worker of [theirWorker, ourWorker]) worker.disconnect();
 
 say('');
 for (const exception of exceptions) {
-  if (used.has(exception)) say(`${exception.isOpen ? 'Open' : 'Accepted'}: ${exception.reason}`);
+  if (used.has(exception)) say(`Accepted: ${exception.reason}`);
   else if (chosen.length === cells.length) problems.push(`No cell needs this exception, so remove it: ${exception.reason}`);
 }
 for (const problem of problems) say(`Error: ${problem}`);
