@@ -6,7 +6,7 @@ import { syncBuiltinESMExports } from 'node:module';
 import type { AddressInfo } from 'node:net';
 import os from 'node:os';
 import { join } from 'node:path';
-import type { startWebhook } from '@conclave/dashboard';
+import type { startWebhook } from '@conclave/dashboard/internal';
 import type * as kit from '@conclave/recipes/kit';
 import type { operations } from '@conclave/recipes/operations';
 import { connect, prefix, put } from '@conclave/sdk';

@@ -117,7 +117,7 @@ export class MaintenanceClient {
 
   /**
    * Checks whether the cluster can be downgraded to the version `major.minor`, which must be the minor version before its current
-   * one. Changes nothing. For conclave-server, `3.6` stands for its own previous release.
+   * one. Changes nothing. Only etcd can be downgraded: Conclave's server refuses every version.
    *
    * @returns the version of the cluster
    * @throws ConclaveError `downgrade-version-invalid`, `downgrade-version-format`, `downgrade-in-progress`; `unimplemented`
