@@ -266,6 +266,9 @@ export class Context {
     // A character that is percent-encoded in the URL is deliberate, and the SDK accepts any in bytes.
     const meant = connection.isNamespaceEncoded && { namespace: Buffer.from(options.namespace ?? '') };
     const all = { identity: { application: 'conclave' }, signal: this.signal, ...options, ...meant, ...ofSecrets, ...login, ...more };
+    // A client that connects lazily would wait for the files to be renewed.
+    const problem = more.lazy && options.tls && (await (await import('@conclave/wire/certificates')).tlsProblemOf(options.tls));
+    if (problem) throw failureOf({ code: 'invalid-argument', outcome: 'not-applied', message: problem.message });
     const { connect } = await import('@conclave/sdk');
     return await (where === undefined ? connect(all) : connect(where, all)).catch((error: unknown) => {
       throw distrustIn(Object(error).details?.endpoints ?? [], connection) ?? refusedSecret(error, connection) ?? error;

@@ -162,7 +162,7 @@ const optionNames: Wording = [
 
 /** Other phrases of the API, each with its words in the command. */
 const phrases: Wording = [
-  [/^etcdserver: /, ''],
+  [/^(etcdserver|auth): /, ''],
   [/the option tls\b|^tls(?= is set)/g, '--cacert or --cert'],
   [/the option credentials/g, '--user'],
   [/one URL as in connect\('(.*?)'\)/, 'a URL such as $1'],
@@ -229,9 +229,7 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
   const facts: Facts = Object(details);
   const isAboutData = code === 'invalid-value' || code === 'conflict' || facts.isUnknownName === true;
   const message = translated(messageOf(original, facts), isAboutData ? phrases : undefined);
-  // etcd 3.4 gives these refusals of its maintenance calls no status of their own.
-  if (message.endsWith('auth: permission denied')) return needsRoot();
-  if (code === 'user-empty' || code === 'unauthenticated' || message.endsWith('auth: user name is empty'))
+  if (code === 'user-empty' || code === 'unauthenticated')
     return new Failure('denied', `the store at ${address} requires a login: pass --user, or --cert and --key`);
   if (code === 'no-space') {
     const cure = '"conclave doctor" shows the cure.';
@@ -248,9 +246,6 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
   if (code === 'not-accepted') return new Failure('unfinished', original);
   if (code === 'cancelled' || name === 'AbortError') return new Interruption();
   if (outcome === undefined || code === undefined) return new Failure('failed', message);
-  // A client that connects lazily reports this as the failure of each endpoint.
-  if (message.includes('--key does not belong to'))
-    return new Failure('usage', 'the file of --key is not the key of the certificate in --cert');
   if (code === 'unavailable')
     return facts.endpoints === undefined ? new Unreachable(address, message) : unreachable(address, facts.endpoints);
   if (/^(deadline-exceeded|request-timeout.*|no-leader|leader-changed|server-stopped)$/.test(code))

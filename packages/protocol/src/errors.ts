@@ -298,6 +298,8 @@ const untranslated: ReadonlyMap<string, WireError> = new Map([
   ['raft: stopped', wireErrors['server-stopped']],
   ['etcdserver: request cancelled', wireErrors['request-canceled']],
   ['auth: revision in header is old', wireErrors['auth-revision-old']],
+  ['auth: permission denied', wireErrors['permission-denied']],
+  ['auth: user name is empty', wireErrors['user-empty']],
   ['auth: invalid auth token', wireErrors['invalid-auth-token']],
 ]);
 

@@ -233,7 +233,7 @@ test(`saving a flag in the editor changes nobody's result, and keeps every store
   await eventually('the process has all changes', () => shop.boolean('last', false));
   const { flags: saved } = await ops.flags.list({ project: 'shop' });
   for (const flag of valid) {
-    const { rules = [], definition } = saved.find(({ name }) => name === flag.name) as FlagInfo;
+    const { rules, definition } = saved.find(({ name }) => name === flag.name) as FlagInfo;
     const wordsOf = (reader: typeof before): string[] => contexts.map((context) => wordOf(reader, flag, context));
     expect(wordsOf(shop), JSON.stringify(flag.definition)).toEqual(wordsOf(before));
     expect(rules.filter(({ conditions }) => conditions[0]?.values?.[0] !== 'nowhere')).toEqual(flag.rules);
@@ -244,7 +244,7 @@ test(`saving a flag in the editor changes nobody's result, and keeps every store
 });
 
 test('the editor names each comparison as the sentence of the flag does', () => {
-  const conditions = listed.flatMap(({ rules = [] }) => rules.flatMap((rule) => draftOf(rule).conditions));
+  const conditions = listed.flatMap(({ rules }) => rules.flatMap((rule) => draftOf(rule).conditions));
   const compared = conditions.filter(({ test: kind }) => kind !== undefined && !['is', 'not', 'sharedRule'].includes(kind));
   expect(new Set(compared.map(({ test: kind }) => kind)).size).toBeGreaterThan(6);
   for (const { stored, test: kind } of compared) expect(stored?.text).toContain(` ${kind && tests[kind]} `);

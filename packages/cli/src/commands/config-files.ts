@@ -51,9 +51,9 @@ export async function importSettings(
   const target = { subject };
   const planned = await config
     .import(target, file, { prune, allowNew, wait, force, preview: true, ...cli.request })
-    .catch((error: Error & { code?: string }) => {
+    .catch((error: Error & { details?: { file?: string } }) => {
       // A fault of the file names settings, which must not be mistaken for options and translated.
-      if (error.code !== 'invalid-argument' || !error.message.startsWith(file.name)) throw error;
+      if (error.details?.file === undefined) throw error;
       throw new Failure('usage', error.message.replace(/the option force$/, '--force'));
     });
   // The warnings quote no value, and one about the path `password` would be masked as a whole.

@@ -1,5 +1,4 @@
 import type {
-  QueueConsumerInfo,
   QueueItemInfo,
   QueueItemPage,
   QueueItemState,

@@ -25,7 +25,10 @@ export const secret: Command = {
   },
 };
 
-/** Leaves a file with contents that only its owner and its group can use as it is: the server may read it through that group. */
+/**
+ * Restricts the file to which the output is redirected to its owner. A file that has content already, and is closed to other users, keeps
+ * the access of its group, because the server may read it through that group.
+ */
 function makeOutputPrivate(terminal: Terminal): void {
   const fd = terminal.host.stdoutDescriptor;
   if (fd === undefined || process.platform === 'win32') return;

@@ -542,7 +542,7 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   const check = useCheck(isChanged && fault === undefined ? { target, path, text, secret } : undefined, verdictOn);
   // The field stays masked while the next check is under way.
   const hiddenPath = useRef<string>(undefined);
-  if (check?.edits?.some(({ name, hidden }) => name === path && hidden === 'secret')) hiddenPath.current = path;
+  if (check?.edits.some(({ name, hidden }) => name === path && hidden === 'secret')) hiddenPath.current = path;
   const isSecret = secret || setting?.hidden === 'secret' || hiddenPath.current === path;
   // Only the check knows whether a path without a value is secret.
   const showsDiff = !isSecret && !setting?.hidden && (old !== null || check?.edits !== undefined);
@@ -593,7 +593,7 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
         </label>
       )}
       {isChanged && !fault && old !== input && showsDiff && (
-        <Diff old={setting ? old : (check?.edits?.find(({ name }) => name === path)?.old ?? null)} value={input} />
+        <Diff old={setting ? old : (check?.edits.find(({ name }) => name === path)?.old ?? null)} value={input} />
       )}
       {layer === 'service' && <Choice label="Rollout" value={pace} options={paces} onChange={setPace} />}
       {isStaged && <StagingFields staging={staging} onChange={setStaging} />}
@@ -627,12 +627,12 @@ type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'i
 };
 
 function verdictOn(change: { target: Target; path: string; text?: string; secret?: boolean }): Promise<Verdict> {
-  const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [], replaced: [] });
+  const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [], edits: [], deleted: [], replaced: [] });
   return call('settings.check', change).catch(failed);
 }
 
 /** Shows the stored values that a change replaces beyond the one in the dialog, and a trial that its value has failed. */
-function Effects({ path, check: { edits = [], deleted = [], failedTrial } }: { path: string; check: Verdict }) {
+function Effects({ path, check: { edits, deleted, failedTrial } }: { path: string; check: Verdict }) {
   const lost = deleted.filter((one) => one !== path);
   return (
     <>

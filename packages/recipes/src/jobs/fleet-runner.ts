@@ -81,7 +81,7 @@ export class FleetRunner implements Runner {
   /** Keys as they were last taken from the copy, with a pause or resume of this process on top. */
   #stored: StoredJob;
   /** State of the copy. It is `unopened` until a read has checked the permissions, and `current` while the watches alone keep it. */
-  #sync: { readonly name: 'unopened' | 'current' } | Reads = { name: 'unopened' };
+  #copyState: { readonly name: 'unopened' | 'current' } | Reads = { name: 'unopened' };
   #activity: Activity = { name: 'idle' };
   /** Set once the definition was stored. The planner looks for missed times only before that. */
   #hasStarted = false;
@@ -196,7 +196,7 @@ export class FleetRunner implements Runner {
   // ---- following the keys -------------------------------------------------------------------------------------------------------
 
   get #isOpen(): boolean {
-    return this.#sync.name === 'reading' ? this.#sync.isOpen : this.#sync.name === 'current';
+    return this.#copyState.name === 'reading' ? this.#copyState.isOpen : this.#copyState.name === 'current';
   }
 
   /** Checks the permissions, stores the definition, and finds the runs that were missed before the start. */
@@ -210,8 +210,8 @@ export class FleetRunner implements Runner {
     // Without the definition, a removal looks like a deleted record, after which the job must go on.
     if (this.#store.limitedBy === undefined) this.#planner.noteStored(registeredAt);
     this.#hasStarted = true;
-    if (this.#sync.name === 'reading') this.#sync.isOpen = true;
-    else this.#sync = { name: 'current' };
+    if (this.#copyState.name === 'reading') this.#copyState.isOpen = true;
+    else this.#copyState = { name: 'current' };
     this.#unwatch();
     this.#issues.delete('CONCLAVE_JOB_LIMITED');
     if (this.#store.limitedBy !== undefined) {
@@ -239,8 +239,8 @@ export class FleetRunner implements Runner {
 
   /** Reads the keys, and again if that is asked for in the meantime. Resolves when a read has succeeded, or the schedule has ended. */
   #refresh(cause?: 'own-change' | 'denied'): Promise<void> {
-    if (this.#sync.name !== 'reading') this.#sync = { name: 'reading', isOpen: this.#isOpen, isRepeated: false, ownChanges: 0 };
-    const reads = this.#sync;
+    if (this.#copyState.name !== 'reading') this.#copyState = { name: 'reading', isOpen: this.#isOpen, isRepeated: false, ownChanges: 0 };
+    const reads = this.#copyState;
     reads.isRepeated = true;
     if (cause === 'denied') reads.isOpen = false;
     if (cause === 'own-change') reads.ownChanges++;
@@ -251,7 +251,7 @@ export class FleetRunner implements Runner {
   async #readUntilCurrent(reads: Reads): Promise<void> {
     do await this.#retry(() => this.#read(reads));
     while (reads.isRepeated && !this.#job.lifetime.signal.aborted);
-    this.#sync = { name: reads.isOpen ? 'current' : 'unopened' };
+    this.#copyState = { name: reads.isOpen ? 'current' : 'unopened' };
     // Events or a scheduled time may have come since the last read was applied.
     this.#act(false);
   }
@@ -302,7 +302,7 @@ export class FleetRunner implements Runner {
     this.#hasNewEvents = true;
     runtime.endOfTurn(() => {
       this.#hasNewEvents = false;
-      if ((this.#sync.name === 'reading' && this.#sync.ownChanges > 0) || this.#job.lifetime.isClosing) return;
+      if ((this.#copyState.name === 'reading' && this.#copyState.ownChanges > 0) || this.#job.lifetime.isClosing) return;
       this.#takeCopy();
       this.#act(false);
     });
@@ -325,7 +325,7 @@ export class FleetRunner implements Runner {
     const { client, name } = this.#job;
     const checkSilence = (): void => {
       const leftMs = Math.floor(silenceMs - this.#silentMs);
-      if (leftMs <= 0 && this.#sync.name !== 'reading') void this.#refresh();
+      if (leftMs <= 0 && this.#copyState.name !== 'reading') void this.#refresh();
       cancelCheck = later(client.runtime, leftMs > 0 ? leftMs : silenceMs, checkSilence, { background: true });
     };
     const onError = (err: unknown): void => {
@@ -362,7 +362,7 @@ export class FleetRunner implements Runner {
    */
   #act(isFresh: boolean): void {
     if (this.#job.lifetime.isClosing) return;
-    if (isFresh || this.#sync.name !== 'reading') {
+    if (isFresh || this.#copyState.name !== 'reading') {
       // If all processes tried the lock of a busy store whenever it is free, they would keep the store busy.
       const isOutrun = this.#stored.holder !== undefined && this.#affinity.isStoreBusy;
       if (isOutrun || this.#activity.wait?.progress !== progressOf(this.#stored, this.#keys)) this.#endWait();

@@ -17,7 +17,7 @@ type Part = 'all' | 'newest' | 'older';
 
 export interface Listed {
   readonly consumers: readonly Registered[];
-  /** False if consumers that wrote before the reader may be missing. */
+  /** True if `consumers` has every consumer whose key was last written before the reader's own, and which is therefore ahead of it. */
   readonly hasAllOlder: boolean;
   /**
    * Returns the claims of consumers that are gone; undefined if there may be some, which another read will show.

@@ -49,6 +49,8 @@ export interface EndpointStatus {
   readonly state: ConnectionState;
   /** Why the endpoint is not connected, or not used, for people. Absent while it is used, and before the first failure. */
   readonly failure?: string;
+  /** Set if `failure` says that nothing listens at the address. */
+  readonly isRefused?: true;
   /**
    * Set if `failure` says that the server cannot be trusted, which no retry fixes. `wrong-pin`: its certificate is not from the
    * CA in `tls.pin`. `no-pin`, `wrong-ca`: it is a member of `conclave serve`, and the client has no pin, or another `tls.ca`.
@@ -305,6 +307,8 @@ export class Balancer {
       const objection = this.#clusterFilter.objection(endpoint) ?? this.#excluded.get(endpoint)?.why;
       if (objection !== undefined) return { address, state: 'failed', failure: objection };
       if (failure === undefined) return { address, state };
+      // A transport reports its failure only as text.
+      if (failure.includes('ECONNREFUSED')) return { address, state, failure, isRefused: true };
       const distrust = distrustOf(failure);
       return { address, state, failure, ...(distrust !== undefined && { distrust }) };
     });

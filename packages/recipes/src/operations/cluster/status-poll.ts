@@ -116,7 +116,8 @@ export class StatusPoll {
       return await this.#status(address, Math.min(deadlineMs, refusalMs));
     } catch (error) {
       const isLate =
-        isConclaveError(error, 'deadline-exceeded') || (isConclaveError(error, 'unavailable') && !/ECONNREFUSED/.test(error.message));
+        isConclaveError(error, 'deadline-exceeded') ||
+        (isConclaveError(error, 'unavailable') && !endpointsIn(error)?.some(({ isRefused }) => isRefused));
       if (!isLate || deadlineMs <= refusalMs) throw error;
       return await this.#status(address, deadlineMs - refusalMs);
     }
@@ -130,12 +131,14 @@ export class StatusPoll {
   }
 }
 
+function endpointsIn(error: unknown): readonly EndpointStatus[] | undefined {
+  return isConclaveError(error, 'unavailable') ? (error.details?.['endpoints'] as readonly EndpointStatus[] | undefined) : undefined;
+}
+
 /** Shortens the error of a call to one address. */
 export function reasonOf(error: Error): string {
   if (isConclaveError(error, 'deadline-exceeded') && !isLoginPending(error)) return 'no answer in time';
-  const endpoints = isConclaveError(error, 'unavailable')
-    ? (error.details?.['endpoints'] as readonly EndpointStatus[] | undefined)
-    : undefined;
+  const endpoints = endpointsIn(error);
   const reason = endpoints?.length === 1 ? (endpoints[0]?.failure ?? 'no answer in time') : error.message;
   return reason.replace(/^connect ECONNREFUSED \S+$/, 'connection refused');
 }

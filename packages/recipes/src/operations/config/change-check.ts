@@ -39,7 +39,7 @@ export interface SettingsCheck extends Listing {
   readonly failedTrial?: Change;
 }
 
-export type CheckResult = Omit<SettingsCheck, keyof Listing>;
+export type CheckResult = Omit<SettingsCheck, keyof Listing | 'edits' | 'deleted'>;
 
 export interface Proposal {
   readonly runtime: Namespace['runtime'];

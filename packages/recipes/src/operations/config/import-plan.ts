@@ -24,7 +24,7 @@ import { checkImport } from './import-check.ts';
 import { adviceWithoutReports, overridden } from './import-reach.ts';
 import { listed, outlastDeadReports, progressIn, rewritesOf } from './import-verdict.ts';
 import { type Difference, differencesOf, writesOf } from './import-writes.ts';
-import { isExplicit, isNullDocument, placesIn, readImportedFile, type SettingsFile } from './imported-file.ts';
+import { fileFault, isExplicit, isNullDocument, placesIn, readImportedFile, type SettingsFile } from './imported-file.ts';
 import { LayerContent } from './layer-content.ts';
 import { awaitFirstRecord, type SettingsProgress } from './progress.ts';
 import { isPathName, type Leaf, leavesIn, Scalar, scalarsIn, storedText } from './spelling.ts';
@@ -161,7 +161,8 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
   const differences = differencesOf(before, after);
   const written = differences.flatMap(({ now }) => now ?? []);
   if (differences.length > 0 && leaves.length === 0 && (await isNullDocument(file)))
-    throw invalidArgument(
+    throw fileFault(
+      file.name,
       `${file.name} has only null or comments, so pruning would delete ${listed(differences.map(({ path }) => textOf(path)))}: check the step that makes the file, or write {} to empty the layer`,
     );
   await assertKeepsSecrets(file, layer, { differences, force });
@@ -304,7 +305,8 @@ async function assertKeepsSecrets(
 }
 
 async function refuseAny(file: SettingsFile, [first]: readonly Leaf[], fault: string): Promise<void> {
-  if (first !== undefined) throw invalidArgument(`${(await placesIn(file))(first.path)}: ${textOf(first.path) || 'a setting'} ${fault}`);
+  if (first !== undefined)
+    throw fileFault(file.name, `${(await placesIn(file))(first.path)}: ${textOf(first.path) || 'a setting'} ${fault}`);
 }
 
 /** Refuses an import that is too large for one transaction, or for an entry of the journal with the values that an undo needs. */
@@ -312,7 +314,8 @@ function assertFits({ name }: SettingsFile, writes: Writes, stored: Stored): voi
   const edits = [...writes].map(([key, value]) => ({ key, old: stored.get(key)?.value, value }));
   const bytes = Buffer.byteLength(JSON.stringify(edits));
   if (writes.size <= keysMax && bytes <= editBytesMax) return;
-  throw invalidArgument(
+  throw fileFault(
+    name,
     `${name} changes ${writes.size} settings, with ${Math.ceil(bytes / 1_024)} KiB of keys and of old and new values. One import can change ${keysMax} settings and ${editBytesMax / 1_024} KiB: import the file in parts without pruning, and set or unset large values by themselves`,
   );
 }

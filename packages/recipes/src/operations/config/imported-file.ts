@@ -1,4 +1,5 @@
 /** Reads the file of an import: as the option `file` does, but within limits, and without the flaws that a service tolerates. */
+import { ConclaveError, isConclaveError } from '@conclave/sdk';
 import type { CST } from 'yaml';
 import { parseConfigFile } from '../../config/sources/config-file.ts';
 import { depthMax, isTooDeep, type Setting } from '../../config/values/setting.ts';
@@ -20,9 +21,20 @@ const entriesMax = 10_000;
 const aliasesMax = 100;
 const tooDeep = `the settings have more than ${depthMax} levels: nest them less deeply`;
 
+/** Returns the error for a fault in the content of a file. Its code is `invalid-argument`, and `details.file` is the name of the file. */
+export function fileFault(file: string, message: string): ConclaveError {
+  return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied', details: { file } });
+}
+
 export async function readImportedFile(file: SettingsFile): Promise<Setting> {
   if (typeof file?.name !== 'string' || typeof file.text !== 'string')
     throw invalidArgument("an import needs a file as { name: 'cart.yaml', text }, both as text");
+  return await parseWithinLimits(file).catch((error: unknown) => {
+    throw isConclaveError(error, 'invalid-argument') ? fileFault(file.name, error.message) : error;
+  });
+}
+
+async function parseWithinLimits(file: SettingsFile): Promise<Setting> {
   const { name } = file;
   if (Buffer.byteLength(file.text) > bytesMax)
     throw invalidArgument(`${name} is larger than 1 MiB: split it, and import the parts without pruning`);
