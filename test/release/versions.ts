@@ -15,8 +15,3 @@ export type Version = keyof typeof versions;
 
 /** Commit of the latest version. */
 export const lastRelease: string = Object.values(versions).at(-1)!;
-
-/** Returns the commits of a version and of all later ones, oldest first. */
-export function commitsSince(first: Version): string[] {
-  return Object.values(versions).slice(Object.keys(versions).indexOf(first));
-}

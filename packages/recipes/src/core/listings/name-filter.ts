@@ -24,7 +24,7 @@ export interface NameFilter {
   readonly prefix?: string | readonly string[] | undefined;
 }
 
-export const prefixRule: Rule = rule("text, or a list of at least one text, such as ['accounts/']", (value) =>
+const prefixRule = rule("text, or a list of at least one text, such as ['accounts/']", (value) =>
   Array.isArray(value) ? value.length > 0 && value.every((one) => typeof one === 'string') : typeof value === 'string',
 );
 
