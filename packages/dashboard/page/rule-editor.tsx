@@ -20,7 +20,7 @@ interface EditorProps {
 }
 
 export function RuleEditor({ flag, sharedRules, isAdding = false }: EditorProps) {
-  const { project, name, revision: ifRevision, rules: stored = [], definition } = flag;
+  const { project, name, revision: ifRevision, rules: stored, definition } = flag;
   const variants = variantsOf(definition);
   const newRule = (): RuleDraft => {
     const variant = variants.find((one) => one !== stored.at(-1)?.result.variant) ?? variants[0];

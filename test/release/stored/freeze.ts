@@ -73,7 +73,9 @@ if (since('0.2.0')) {
   await ops.jobs.run('ticking');
   await ops.services.weight('cart', 'a', 5);
   await release.semaphore(client, 'exports', { limit: 2 });
-  await new Promise((held) => void release.readLock(client, 'catalogue', ({ signal }) => Promise.all([held(true), once(signal, 'abort')])));
+  await new Promise(
+    (held) => void release.readLock(client, 'catalogue', ({ signal }) => Promise.all([Promise.resolve(held(true)), once(signal, 'abort')])),
+  );
   await (await release.counter(client, 'visits')).add(7);
   await (await release.ids(client, 'orders')).next();
   const api = await release.rateLimit(client, 'api', { limit: 10, perMs: 60_000 });

@@ -2,7 +2,7 @@ import type { Feed, Namespace } from '@conclave/sdk';
 import { namePart, toName } from '../arguments.ts';
 import { invalidArgument } from '../errors.ts';
 import { OperationTable } from '../operator.ts';
-import { anything, type CallOptions, OptionTable, type Rule, type Rules, rule } from '../options.ts';
+import { anything, type CallOptions, OptionTable, type Rules, rule } from '../options.ts';
 import { type Listing, type ListQuery, readListing, watchListing } from './listing.ts';
 
 /**
