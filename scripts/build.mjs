@@ -58,7 +58,9 @@ async function bundle(dir) {
   // Other packages are external: every import that is not a path such as ./a, /a or C:\a.
   const bundled = await rolldown({ input: entriesOf(dir), platform: 'node', external: /^(?!\w:)[^./]/ });
   // The entries of the recipes, and those of the SDK, share different parts of their package, each of which would become a file.
-  const codeSplitting = { groups: [{ name: 'core', test: /recipes[\\/]src[\\/]core[\\/]|[\\/]sdk[\\/]src[\\/]/, minShareCount: 2 }] };
+  const codeSplitting = {
+    groups: [{ name: 'core', test: /recipes[\\/]src[\\/](core|flags[\\/]definition)[\\/]|[\\/]sdk[\\/]src[\\/]/, minShareCount: 2 }],
+  };
   const libraries = convertedLibraries[basename(dir)] ?? [];
   const paths = Object.fromEntries(libraries.map((name) => [name, `./libraries/${basename(name)}.js`]));
   for (const name of libraries) await convertLibrary(name, join(dir, 'dist', paths[name]));

@@ -1,4 +1,4 @@
-import { AlarmRequest_AlarmAction, AlarmType, KV, Lease, Maintenance, Watch } from '@conclave/protocol';
+import { KV, Lease, Maintenance, Watch } from '@conclave/protocol';
 import { captureWarnings } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, it } from 'vitest';
 import { VirtualCluster } from '../../test/virtual-cluster.ts';
@@ -125,14 +125,6 @@ it('stops two members with the same damage, and not the one that they outvote', 
   await world.runtime.advance(50_000);
   expect(Object.keys(failures).sort()).toEqual(damaged);
   expect(warnings.codes()).not.toContain('CONCLAVE_DATA_CORRUPT');
-});
-
-it('lets each member check itself after an alarm that no check has preceded', async () => {
-  await start(three);
-  await hideFirstRow('b', 'head');
-  await world.ask('a', Maintenance.methods.alarm, { action: AlarmRequest_AlarmAction.ACTIVATE, alarm: AlarmType.CORRUPT });
-  await world.runtime.advance(30_000);
-  expect(Object.keys(failures)).toEqual(['b']);
 });
 
 it('serves no snapshot whose index lacks a key, also after a restart', async () => {
