@@ -66,7 +66,7 @@ describe('an invalid file is rejected with the line and the cause', () => {
     ['a.json', '{\n  "a" 1\n}', 'a.json, line 2: expected a colon after the name'],
     ['a.json', '{"a": {\n  "b": [1, x]\n}}', 'a.json, line 2: this is not JSON: put names and texts in double quotes'],
     ['a.json', '{\n  "a": "C:\\Users"\n}', 'a.json, line 2: a text is not closed on its line, or contains an invalid escape'],
-    ['a.json', '{\n  "a": 1', 'a.json, line 2: an object is not closed'],
+    ['a.json', '{\n  "a": 1', 'a.json, line 2: unexpected end of the file'],
     ['a.json', '{\n  "a": "\u001b"\n}', 'a.json, line 2: a text is not closed on its line, or contains an invalid escape'],
     ['a.json', '{\n  "ä😀 !#[]\u007f": 1,\n}', 'a.json, line 3: expected a name in double quotes, and no comma after the last item'],
     ['a.json', '{}\n{}', 'a.json, line 2: unexpected text after the end of the value'],

@@ -30,3 +30,9 @@ test('ignores a doubtful value that a later line, a later file or the process ov
   const variable = await read('CART_A=1#1\nCART_A=a\nCART_B=2#2\nCART_C=3#3\n', 'CART_B=b\n');
   expect(['CART_A', 'CART_B', 'CART_C'].map(variable)).toEqual(['a', 'b', 'c']);
 });
+
+test('refuses a variable whose only line sets nothing, and no other', async () => {
+  const variable = await read('A prod\nset B=1\nC is the port\nC=80\n[section]\nD\0=\0x\0\n');
+  for (const name of ['A', 'B', 'D']) expect(() => variable(name)).toThrow(`this does not set ${name}`);
+  expect(['C', 'E'].map(variable)).toEqual(['80', undefined]);
+});

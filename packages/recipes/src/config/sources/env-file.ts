@@ -9,7 +9,7 @@ import type { Variables } from './expand.ts';
  * Reading a variable throws if its file has a value that was probably meant otherwise. Those that nobody reads may belong to other tools.
  */
 export async function readVariables(paths: readonly string[]): Promise<Variables> {
-  const fromFiles = new Map<string, { readonly value: string; readonly fault: string | undefined }>();
+  const fromFiles = new Map<string, { readonly value?: string; readonly fault?: string }>();
   for (const path of paths) {
     const text = await readText(path, '');
     if (text === '') continue;
@@ -18,8 +18,9 @@ export async function readVariables(paths: readonly string[]): Promise<Variables
     const faults = doubtfulValues(text, parse);
     for (const [name, value] of Object.entries(parse(text))) {
       assertClosed({ path, text, name, value });
-      fromFiles.set(name, { value, fault: faults.has(name) ? `${path}, ${faults.get(name)}` : undefined });
+      fromFiles.set(name, { value });
     }
+    for (const [name, fault] of faults) fromFiles.set(name, { fault: `${path}, ${fault}` });
   }
   return (name) => {
     if (Object.hasOwn(process.env, name)) return process.env[name];
@@ -29,15 +30,22 @@ export async function readVariables(paths: readonly string[]): Promise<Variables
   };
 }
 
-/** Returns, by variable, where the parser reads a value unlike a shell: it cuts a value at any #, and keeps references and escaped quotes. */
+/** Returns, by variable, where the parser skips its line, cuts its value at a #, or keeps references and escaped quotes. */
 function doubtfulValues(text: string, parse: (text: string) => Record<string, string>): ReadonlyMap<string, string> {
   const lines = text.split(/\r\n?|\n/);
+  const all = parse(text);
   const faults = new Map<string, string>();
   for (let at = 0; at < lines.length; at++) {
     const line = lines[at] ?? '';
     const number = at + 1;
     const [name, first = ''] = Object.entries(parse(line))[0] ?? [];
-    if (name === undefined) continue;
+    if (name === undefined) {
+      // Null characters come from a line that PowerShell has appended.
+      const meant = /^\s*(?:set\s+|export\s+|\$env:)?([a-z_]\w*)/i.exec(line.replaceAll('\0', ''))?.[1];
+      if (meant !== undefined && !Object.hasOwn(all, meant))
+        faults.set(meant, `line ${number}: this does not set ${meant}: write ${meant}=value in UTF-8, or begin a comment with #`);
+      continue;
+    }
     const quote = /^[^=:]*[=:]\s*(["'`])/.exec(line)?.[1];
     // A value continues up to the next quote, if the parser reads it differently together with those lines.
     let end = at + 1;

@@ -116,7 +116,17 @@ describe('a .env file', () => {
   });
 
   test('skips the lines that set nothing, as dotenv does', async () => {
-    const lines = ['set CART_A=hunter2', 'CART_B=`one', 'two \\"', 'three`', '[db]', "CART_C='c'", 'CART_D:hunter2', " # it's", 'CART E=1'];
+    const lines = [
+      'set OTHER_A=hunter2',
+      'CART_B=`one',
+      'two \\"',
+      'three`',
+      '[db]',
+      "CART_C='c'",
+      'OTHER_D:hunter2',
+      " # it's",
+      'CART E=1',
+    ];
     expect(await load({ env, envFile: saved('.env', lines.join('\r\n')) })).toEqual({ b: 'one\ntwo \\"\nthree', c: 'c' });
   });
 

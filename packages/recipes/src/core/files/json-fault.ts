@@ -11,8 +11,6 @@ const badText = 'a text is not closed on its line, or contains an invalid escape
 const causes: Partial<Record<ReturnType<typeof nameOfCode>, string>> = {
   ColonExpected: 'expected a colon after the name',
   CommaExpected: 'expected a comma or the end of the list or object',
-  CloseBraceExpected: 'an object is not closed',
-  CloseBracketExpected: 'a list is not closed',
   EndOfFileExpected: 'unexpected text after the end of the value',
   InvalidCharacter: badText,
   InvalidCommentToken: 'JSON does not support comments: remove them, or use YAML',
@@ -38,6 +36,7 @@ export async function jsonFault(source: string): Promise<JsonFault> {
     };
   };
   visit(source, { onError }, { disallowComments: true });
+  if (first !== undefined && first.offset >= source.trimEnd().length) return { ...first, cause: 'unexpected end of the file' };
   return first ?? { offset: 0, cause: 'the file is not valid JSON' };
 }
 
