@@ -37,7 +37,8 @@ const recipes = {
 const program = (address: string, take: string): string => `
   import { lock } from '@conclave/recipes';
   import * as kit from '@conclave/recipes/kit';
-  import { connect, put, retry } from '@conclave/sdk';
+  import { connect, put } from '@conclave/sdk';
+  import { retry } from '@conclave/sdk/internal';
   const client = await connect({ endpoints: '${address}', log: false, deadlineMs: 60_000 });
   const options = { ttlSeconds: 2 };
   let isToStop = false;
