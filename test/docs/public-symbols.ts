@@ -77,7 +77,9 @@ export function unexportedTypes(entryPoints: readonly EntryPoint[]): readonly st
   return [...missing];
 }
 
+/** A member tagged `@hidden` serves our own packages, which take its types from an internal entry point. */
 function isPublic(member: ts.ClassElement): boolean {
+  if (ts.getJSDocTags(member).some(({ tagName }) => tagName.text === 'hidden')) return false;
   return !(member.name !== undefined && ts.isPrivateIdentifier(member.name)) && !isHidden(member);
 }
 
