@@ -1,10 +1,4 @@
-import type {
-  QueueItemInfo,
-  QueueItemPage,
-  QueueItemState,
-  WorkQueueDetails,
-  WorkQueueInfo,
-} from '@conclave/recipes/operations';
+import type { QueueItemInfo, QueueItemPage, QueueItemState, WorkQueueDetails, WorkQueueInfo } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';

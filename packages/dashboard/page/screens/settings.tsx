@@ -627,7 +627,15 @@ type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'i
 };
 
 function verdictOn(change: { target: Target; path: string; text?: string; secret?: boolean }): Promise<Verdict> {
-  const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [], edits: [], deleted: [], replaced: [] });
+  const failed = ({ message }: Error): Verdict => ({
+    isValid: true,
+    isChecked: false,
+    whyUnchecked: message,
+    issues: [],
+    edits: [],
+    deleted: [],
+    replaced: [],
+  });
   return call('settings.check', change).catch(failed);
 }
 
