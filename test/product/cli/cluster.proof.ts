@@ -106,7 +106,7 @@ describe.for(kinds)('on $title', ({ kind, version }) => {
     expect((await conclave(['backup', at('a.db'), '--timeout', '60s'], { url })).code).toBe(0);
     expect(await run(`status --key ${at('m1.key')} --timeout 2s`, { url })).toMatchObject({
       code: 2,
-      stderr: expect.stringContaining('not the key'),
+      stderr: expect.stringContaining('the private key in --key does not belong to the first certificate in --cert'),
     });
 
     // The client cannot know the roles of a user who logs in by certificate.
