@@ -72,7 +72,9 @@ test.concurrent('a process of the last release finishes a run that waits for its
   await eventually('the run has failed', async () => (await failing.runs())[0]?.result === 'retrying', 60_000);
   await failing.close();
   const times: Date[] = [];
-  const finishing = await earlier.schedule(old, 'job', everySecond, (_, dueAt) => void times.push(dueAt));
+  // A process waits for a stored retry no longer than its own longest delay.
+  const delays = { retries: 1, retryDelayMs: 100, maxRetryDelayMs: 100 };
+  const finishing = await earlier.schedule(old, 'job', everySecond, delays, (_, dueAt) => void times.push(dueAt));
   await eventually('it has run', () => times.length > 0, 60_000);
   await finishing.close();
   expect((await failing.runs()).at(-1)).toMatchObject({ dueAt: times[0], result: 'succeeded', attempt: 2 });
