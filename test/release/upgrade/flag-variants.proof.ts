@@ -113,6 +113,13 @@ test('an id that is joined from a comparison is placed as by 0.8.0', async ({ sk
   await besideRelease(skip, (compare) => compare({ name: 'f', definition, evaluators: {} }, [{}, { x: 0 }, { x: 1 }]));
 });
 
+test('an evaluator that always throws fails only for the users who reach it, as in 0.8.0', async ({ skip }) => {
+  const evaluators = { sum: { reduce: [['a'], { '+': [{ var: 'accumulator' }, { var: 'current' }] }, 'a'] } };
+  const targeting = { if: [{ fractional: [['a', 1]] }, { $ref: 'sum' }] };
+  const definition = { state: 'ENABLED', variants: { a: 'a', b: 'b' }, defaultVariant: 'b', targeting };
+  await besideRelease(skip, (compare) => compare({ name: 'f', definition, evaluators }, [{}, { targetingKey: 'u' }]));
+});
+
 test('a rule that asks whether the time is missing answers like 0.8.0', async ({ skip }) => {
   const missing = { missing: ['$flagd.timestamp'] };
   const evaluators = { absent: { missing: ['x', '$flagd.timestamp'] } };

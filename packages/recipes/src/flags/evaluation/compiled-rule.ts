@@ -33,7 +33,10 @@ const undottedTime = '$conclaveTime';
 /** Number of operations up to which a rule has evaluators written out where their neighbours can matter. */
 const writtenOutMax = 200;
 
-const ofEvaluators = { logic: new WeakMap<object, CompiledRule>(), item: new WeakMap<object, CompiledRule>() };
+/** Compiled evaluator, or what its compilation threw. */
+type Attempt = CompiledRule | { readonly thrown: unknown };
+
+const ofEvaluators = { logic: new WeakMap<object, Attempt>(), item: new WeakMap<object, Attempt>() };
 const setsByList = new WeakMap<readonly unknown[], ReadonlySet<unknown>>();
 /** Flag of the innermost evaluation. A getter of a context can begin another. */
 let running: Subject | undefined;
@@ -68,9 +71,20 @@ export class CompiledRule {
   /** Compiles a result of `Evaluators.resolve`, and that of an evaluator only once. @throws anything, if it cannot be compiled */
   static of(rule: unknown, scope: 'logic' | 'item' = 'logic'): CompiledRule {
     if (!isObject(rule) || !isShared(rule)) return new CompiledRule(rule, scope);
-    const compiled = ofEvaluators[scope].get(rule) ?? new CompiledRule(rule, scope);
-    ofEvaluators[scope].set(rule, compiled);
-    return compiled;
+    const attempt = CompiledRule.#attemptOf(rule, scope);
+    if ('thrown' in attempt) throw attempt.thrown;
+    return attempt;
+  }
+
+  static #attemptOf(evaluator: object, scope: 'logic' | 'item'): Attempt {
+    let attempt = ofEvaluators[scope].get(evaluator);
+    try {
+      attempt ??= new CompiledRule(evaluator, scope);
+    } catch (thrown) {
+      attempt = { thrown };
+    }
+    ofEvaluators[scope].set(evaluator, attempt);
+    return attempt;
   }
 
   /** @throws anything that the rule or a getter of the context throws */
@@ -100,9 +114,14 @@ export class CompiledRule {
     const [entry, ...more] = isObject(part) ? Object.entries(part) : [];
     if (entry === undefined || more.length > 0) return part;
     if (part !== this.#root && isShared(part as object) && (scope === 'logic' || this.#operations.length > writtenOutMax)) {
-      const evaluator = CompiledRule.of(part, scope === 'item' ? scope : 'logic');
-      // A call would hide the data around an item.
-      if (scope !== 'item' || !evaluator.#needsCopy) return this.#callEvaluator(evaluator);
+      const evaluator = CompiledRule.#attemptOf(part as object, scope === 'item' ? scope : 'logic');
+      // The engine computes a constant rule at once. Written out, one that throws may fail only for the users who reach it.
+      if ('thrown' in evaluator) {
+        if (this.#operations.length > writtenOutMax) throw evaluator.thrown;
+      } else {
+        const hidesOuterData = scope === 'item' && evaluator.#needsCopy;
+        if (!hidesOuterData) return this.#callEvaluator(evaluator);
+      }
     }
     const [operator, given] = entry;
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
