@@ -55,17 +55,19 @@ export class CompiledRule {
   /** Set if it may read `$flagd` by a name that is computed, or as part of the whole context. */
   #needsCopy = false;
   #hasUndottedTime = false;
-  /** First fault in the arguments of an operator of flagd. */
-  readonly fault: string | undefined;
+  #fault: string | undefined;
   readonly compared: readonly Compared[];
 
   private constructor(rule: unknown, scope: Scope) {
     this.#root = rule;
     this.#run = this.#engine.build(this.#prepared(rule, scope)) as Built;
-    const evaluators = [...this.#evaluators];
-    this.fault = [...this.#operations.map(operationFault), ...evaluators.map(({ fault }) => fault)].find(Boolean);
-    this.compared = [...new Set([...comparedIn(this.#operations), ...evaluators.flatMap(({ compared }) => compared)])];
+    this.compared = [...new Set([...comparedIn(this.#operations), ...[...this.#evaluators].flatMap(({ compared }) => compared)])];
     this.#operations = [];
+  }
+
+  /** First fault in the arguments of an operator of flagd, in the order of the rule with its evaluators written out. */
+  get fault(): string | undefined {
+    return this.#fault;
   }
 
   /** Compiles a result of `Evaluators.resolve`, and that of an evaluator only once. @throws anything, if it cannot be compiled */
@@ -126,6 +128,7 @@ export class CompiledRule {
     const [operator, given] = entry;
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
     this.#operations.push([operator, args]);
+    this.#fault ||= operationFault([operator, args]);
     return this.#preparedOperation(operator, given, scope) ?? { [operator]: this.#preparedArguments(operator, given, scope) };
   }
 
@@ -230,6 +233,7 @@ export class CompiledRule {
 
   #callEvaluator(evaluator: CompiledRule): object {
     this.#evaluators.add(evaluator);
+    this.#fault ||= evaluator.#fault;
     this.#isTimed ||= evaluator.#isTimed;
     this.#needsCopy ||= evaluator.#needsCopy;
     this.#hasUndottedTime ||= evaluator.#hasUndottedTime;
