@@ -13,6 +13,8 @@ import { GivenObjects, givenNames } from './given.ts';
 /** Error codes of the calls that the test server refuses. The test fails if a listed call succeeds. */
 const refused: Readonly<Record<string, string>> = {
   'sdk/ClusterClient.promote': 'learner-not-ready',
+  'sdk/MaintenanceClient.validateDowngrade': 'downgrade-version-invalid',
+  'sdk/MaintenanceClient.enableDowngrade': 'downgrade-version-invalid',
 };
 
 /** Examples that never end by themselves. They are ended once they have printed what they promise, and have run for a while. */
