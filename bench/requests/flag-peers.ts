@@ -120,6 +120,6 @@ async function launchDarkly(key: string, { users, listed, tests, isShared, perce
   const client = init('unused', { updateProcessor: data.getFactory(), sendEvents: false, diagnosticOptOut: true, logger });
   await client.waitForInitialization({ timeout: 5 });
   const contexts = users.map(({ id, ...attributes }) => ({ kind: 'user', key: id, ...attributes }));
-  // It has no synchronous evaluation.
+  // LaunchDarkly's SDK evaluates a flag only asynchronously.
   return (at) => client.variation(key, contexts[at], false);
 }
