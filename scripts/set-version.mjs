@@ -18,7 +18,7 @@ if (!unreleased.test(changelog)) refuse('CHANGELOG.md has no section "## Unrelea
 // Matches only where the current version is meant. A sentence about that release stays true.
 const before = [
   /"name": "(conclave|@conclave\/\w+)",\s+("private": true,\s+)?"version": "/,
-  /"@conclave\/\w+": "/,
+  /"@conclave\/[\w-]+": "/,
   /conclaveVersion = ['"]/,
   /\bconclave[-:]/,
 ];

@@ -60,6 +60,13 @@ async function checkCommand(dir: string): Promise<void> {
   if (!output.includes('Conclave Version: ')) throw new Error(`unexpected output of conclave-server --version: ${output}`);
 }
 
+/** Checks that npm finds the installed tree valid. */
+async function checkInventory(dir: string): Promise<void> {
+  await npm(dir, 'ls', '--all');
+  match(await npm(dir, 'sbom', '--sbom-format', 'spdx'), /pkg:npm\/lmdb@/);
+  match(await npm(dir, 'sbom', '--sbom-format', 'cyclonedx', '--package-lock-only'), /pkg:npm\/lmdb@/);
+}
+
 /** Follows the README with npx, which must ask no registry for the name. */
 async function checkByNpx(dir: string): Promise<void> {
   const output = await checkFirstMinutes(dir, ['npx', '--yes=false', '--loglevel=http']);
@@ -87,6 +94,7 @@ async function checkGit(): Promise<void> {
     deepEqual([firstCommands.length, firstCommands[0]], [3, `npm install ${fromGit}`]),
   );
   await check(`npm install ${fromGit}`, () => npm(dir, 'install', ...gitWords));
+  await check('from git: npm ls and npm sbom', () => checkInventory(dir));
   await check('from git: conclave-server --version', () => checkCommand(dir));
   await check('from git: conclave dev, its page and a lock', () => checkByNpx(dir));
   await check('from git: the first program', () => checkFirstProgram({ dir, node: [process.execPath] }));
@@ -101,6 +109,7 @@ async function checkFile(): Promise<void> {
   const file = await packed;
   await check('the contents of the file', async () => checkContents(await run('tar', ['tzf', file])));
   await check('npm install of the file', () => npm(dir, 'install', file, 'jest@30', 'fastify@5'));
+  await check('from the file: npm ls and npm sbom', () => checkInventory(dir));
   await check('from the file: conclave-server --version', () => checkCommand(dir));
   await check('from the file: conclave dev, its page and a lock', () => checkByNpx(dir));
   for (const kind of ['nodenext', 'bundler', 'commonjs'] as const) await check(`strict TypeScript, ${kind}`, () => checkTypes(dir, kind));
