@@ -11,6 +11,7 @@ import { sampleOf } from '@conclave/testkit';
 import { conclaveVersion } from '@conclave/wire';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
+import { checkGrpcVersion, grpcVersions } from './grpc-versions.ts';
 import { checkOtherStacks } from './other-stacks.ts';
 import { run } from './program.ts';
 import { checkPrometheus } from './prometheus.ts';
@@ -129,6 +130,17 @@ async function checkFile(): Promise<void> {
   if (values.nodes !== undefined) await checkOtherStacks(home, file, check);
 }
 
+async function checkOwnGrpc(): Promise<void> {
+  const file = await packed;
+  for (const [index, version] of grpcVersions.entries())
+    await check(`beside the project's grpc-js ${version}`, async () => {
+      const dir = project(`grpc-${index}`);
+      await npm(dir, 'install', '--save-exact', `@grpc/grpc-js@${version}`);
+      await npm(dir, 'install', file);
+      await checkGrpcVersion(dir);
+    });
+}
+
 function checkContents(listing: string): void {
   const stray = listing.split('\n').filter((file) => /\.test\.|\/src\/|\/testkit\/|tsbuildinfo|[^d]\.ts$/.test(file));
   if (stray.length > 0 || !listing.includes('package/LICENSE') || !listing.includes('package/CHANGELOG.md'))
@@ -244,7 +256,7 @@ async function nodes(): Promise<readonly string[]> {
 }
 
 try {
-  const parts = [checkFile, ...sampleOf([checkGit, checkClone, checkReleases], 1)].map((part) => part());
+  const parts = [checkFile, checkOwnGrpc, ...sampleOf([checkGit, checkClone, checkReleases], 1)].map((part) => part());
   await Promise.allSettled(parts);
   await Promise.allSettled((['tarball', 'git'] as const).map(checkUpdatesFrom));
 } finally {

@@ -4,9 +4,9 @@ import type { Channel, Server, ServerInterceptingCall } from '@grpc/grpc-js';
 import { StatusCode } from '../status.ts';
 
 /**
- * Access to private fields of grpc-js, for features that it does not offer. The version is pinned. When you change it,
- * run the tests of `grpc-server` and `grpc-client`. A missing field throws here on first use instead of silently changing
- * behaviour.
+ * Access to private fields of grpc-js, for features that it does not offer. A project may have any version in our range, because
+ * the resolver must register in the project's copy. `npm run package` tries both ends of the range. A missing field throws here
+ * on first use instead of silently changing behaviour.
  */
 
 type BaseCall = ConstructorParameters<typeof ServerInterceptingCall>[0];
