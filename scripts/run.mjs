@@ -74,7 +74,6 @@ const scripts = {
   check: 'scripts/check.ts',
   generate: 'scripts/generate.ts',
   docs: 'scripts/docs.ts',
-  lockfile: 'scripts/lockfile.ts',
   sim: 'test/sim/main.ts',
   'sim:releases': 'test/sim/releases/main.ts',
 };

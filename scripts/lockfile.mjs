@@ -3,18 +3,11 @@
 // npm omits the prebuilt binaries of other platforms when it updates a lockfile next to installed dependencies, and those that
 // the registry does not serve at the moment. `npm ci` then rejects the lockfile. This script updates a copy of the lockfile and
 // the manifests, which keeps the locked versions. It adds missing packages of other platforms by name, without a checksum. npm does
-// not install them on this platform.
+// not install them on this platform. It needs nothing installed, because an install fails until the lockfile matches the manifests.
 import { spawnSync } from 'node:child_process';
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { listFolder } from '../packages/testkit/src/list-folder.ts';
-
-interface Locked {
-  readonly version?: string;
-  readonly dev?: boolean;
-  readonly optionalDependencies?: Readonly<Record<string, string>>;
-}
 
 const dir = mkdtempSync(join(tmpdir(), 'conclave-lockfile-'));
 try {
@@ -22,7 +15,9 @@ try {
     'package.json',
     'package-lock.json',
     '.npmrc',
-    ...listFolder('packages').map((name) => join('packages', name, 'package.json')),
+    ...readdirSync('packages')
+      .map((name) => join('packages', name, 'package.json'))
+      .filter(existsSync),
   ];
   for (const file of manifests) cpSync(file, join(dir, file));
   const npm = spawnSync('npm', ['install', '--package-lock-only', '--ignore-scripts', '--no-audit', '--loglevel=error'], {
@@ -31,7 +26,7 @@ try {
     shell: process.platform === 'win32',
   });
   if (npm.status !== 0) process.exit(npm.status ?? 1);
-  const lock = JSON.parse(readFileSync(join(dir, 'package-lock.json'), 'utf8')) as { packages: Record<string, Locked> };
+  const lock = JSON.parse(readFileSync(join(dir, 'package-lock.json'), 'utf8'));
   for (const [path, { optionalDependencies = {}, dev }] of Object.entries(lock.packages)) {
     for (const [name, version] of Object.entries(optionalDependencies)) {
       if (`node_modules/${name}` in lock.packages || `${path}/node_modules/${name}` in lock.packages) continue;
@@ -46,7 +41,7 @@ try {
 }
 
 /** Derives the platform from a package name of the form `<name>-<os>-<cpu>[-<libc>]`. */
-function platformOf(name: string): { readonly os: string[]; readonly cpu: string[]; readonly libc?: string[]; readonly optional: true } {
+function platformOf(name) {
   const match = /(aix|android|darwin|freebsd|linux|netbsd|openbsd|openharmony|sunos|win32)-([a-z0-9]+)(?:-([a-z]+))?$/.exec(name);
   if (match === null) throw new Error(`${name} is missing in the lockfile, and its name does not say for which platform it is`);
   const [, os = '', cpu = '', abi = ''] = match;
