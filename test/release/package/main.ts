@@ -9,6 +9,7 @@ import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import { sampleOf } from '@conclave/testkit';
 import { conclaveVersion } from '@conclave/wire';
+import { checkOfferedImport, listOptionalPeers } from './editor.ts';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { checkGrpcVersion, grpcVersions } from './grpc-versions.ts';
@@ -141,6 +142,17 @@ async function checkOwnGrpc(): Promise<void> {
     });
 }
 
+async function checkEditor(): Promise<void> {
+  const file = await packed;
+  await check('an editor offers an import that Node loads', async () => {
+    const dir = project('editor');
+    listOptionalPeers(dir);
+    await npm(dir, 'install', file);
+    await checkInventory(dir);
+    await checkOfferedImport(dir);
+  });
+}
+
 function checkContents(listing: string): void {
   const stray = listing.split('\n').filter((file) => /\.test\.|\/src\/|\/testkit\/|tsbuildinfo|[^d]\.ts$/.test(file));
   if (stray.length > 0 || !listing.includes('package/LICENSE') || !listing.includes('package/CHANGELOG.md'))
@@ -256,7 +268,7 @@ async function nodes(): Promise<readonly string[]> {
 }
 
 try {
-  const parts = [checkFile, checkOwnGrpc, ...sampleOf([checkGit, checkClone, checkReleases], 1)].map((part) => part());
+  const parts = [checkFile, checkOwnGrpc, checkEditor, ...sampleOf([checkGit, checkClone, checkReleases], 1)].map((part) => part());
   await Promise.allSettled(parts);
   await Promise.allSettled((['tarball', 'git'] as const).map(checkUpdatesFrom));
 } finally {

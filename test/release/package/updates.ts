@@ -7,6 +7,7 @@ import type { AddressInfo } from 'node:net';
 import { join, resolve } from 'node:path';
 import { readBlocks } from '@conclave/testkit';
 import { lastRelease } from '../versions.ts';
+import { listOptionalPeers } from './editor.ts';
 import { checkFirstMinutes } from './first-minutes.ts';
 import { run } from './program.ts';
 import { checkUnit, projectFor } from './project.ts';
@@ -125,6 +126,9 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
     join(dir, '.yarnrc.yml'),
     `${approved}enableImmutableInstalls: false\nnpmScopes: { conclave: { npmRegistryServer: '${scope}' } }\n`,
   );
+
+  // Projects with and without the guide's optional peers must both work.
+  if (kind === 'tarball' && manager !== 'pnpm') listOptionalPeers(dir);
 
   const step = (what: string, command: string, source: string, wantedPin: string): Promise<void> =>
     check(`${tool} from ${kind}: ${what}`, async () => {
