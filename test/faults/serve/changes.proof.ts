@@ -119,7 +119,8 @@ describe.concurrent('under load', () => {
       await drill.judge();
     }));
 
-  test('the members defragment by themselves, one at a time and the leader last', () =>
+  // Each member is due once it has compacted, so the leader may be due first. The simulation checks the order of members that are all due.
+  test('the members defragment by themselves, one at a time', () =>
     runDrill('defragmentation', {}, async (drill) => {
       const { cluster } = drill;
       const sizeOf = async (machine: ServeMachine): Promise<number> =>
@@ -132,13 +133,11 @@ describe.concurrent('under load', () => {
       await root.delete(prefix('large/'));
       // The load compacts the history, which frees the pages.
       await drill.startLoad({ historyKept: 50 });
-      const leader = await cluster.leader();
       for (const machine of cluster.machines)
         await eventually('its file has shrunk', async () => (await sizeOf(machine)) < largeBytes / 2, 300_000);
       await drill.judge();
-      const turns = cluster.machines.map((machine) => ({ machine, ...defragmentationOf(machine) })).sort((a, b) => a.from - b.from);
+      const turns = cluster.machines.map(defragmentationOf).sort((a, b) => a.from - b.from);
       for (const [at, turn] of turns.slice(1).entries()) expect(turn.from).toBeGreaterThanOrEqual(turns[at]!.until);
-      if (leader === (await cluster.leader())) expect(turns.at(-1)?.machine.name).toBe(leader.name);
     }));
 
   test('certificates expire and are renewed', async () => {

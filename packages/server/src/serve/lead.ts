@@ -152,7 +152,7 @@ function isHealthy(view: Leadership, member: LedMember): boolean {
   return member.isHeard && (report === undefined || report.member?.id === member.id) && damageOf(view, member) === undefined;
 }
 
-/** Lets one member defragment, while all are healthy. The leader comes last. */
+/** Lets one member defragment, while all are healthy. The leader waits for the followers that are due. */
 function defragmentationNotes(view: Leadership): Notes {
   const reports = view.members.map(({ id }) => view.reports.find(({ member }) => member?.id === id));
   const isCalm = view.members.every((member) => !member.isLearner && isHealthy(view, member)) && !reports.includes(undefined);
