@@ -136,7 +136,10 @@ export const put: Command<Input & { value?: string; file?: string; ttl?: number;
   arguments: { '<key>': 'Key', '[value]': 'Value. Put -- before one that begins with a dash' },
   options: {
     '--file <file>': 'Take the bytes of a file',
-    '--ttl <duration>': { help: 'Delete the key after this time, in whole seconds', parse: parseDuration },
+    '--ttl <duration>': {
+      help: 'Delete the key after this time, in whole seconds. Without it, the key keeps its time',
+      parse: parseDuration,
+    },
     '--if-revision <revision>': {
       help: 'Write only if this is the revision of the key, or with 0 if it is new',
       parse: (text) => (text === '0' ? text : parseRevision(text)),

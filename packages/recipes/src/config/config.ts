@@ -167,7 +167,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
    * yourself, write `Config<z.output<typeof schema>, z.input<typeof schema>>`.
    *
    * If other processes change settings at the same time, it validates the combined result again, and rejects with `conflict` after 20
-   * attempts.
+   * attempts. After the outcome `unknown`, read the setting, or repeat the call with the same `ifRevision`.
    *
    * @throws ConclaveError `invalid-value` if the schema refuses the settings, `conflict` if the setting was changed after
    * `ifRevision`, `invalid-argument`, `unavailable`, `deadline-exceeded`, …

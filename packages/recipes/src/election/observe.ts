@@ -49,6 +49,7 @@ export async function leader(
  * Follows the leader of the election `name`. Emits the current leader, then each new leader and each new proclaimed value;
  * undefined means that there is no leader. Continues after lost connections and compactions, but may skip intermediate changes.
  * While a key without a lease below `<name>/` blocks the election, it warns, and there is no leader. Completes when the client is closed.
+ * Each subscription opens its own watch.
  *
  * @throws ConclaveError `permission-denied`, `cancelled`, … as the error of the Observable or the loop
  * @example

@@ -14,6 +14,7 @@ export interface ContendOptions {
    * lease. A lease can have only one place in a queue: a second attempt with the same name rejects with `lease-in-use`. If the
    * lease belongs to a session that was taken over from another process, a place that it had there continues with the same token.
    * If a call is cancelled or times out, a delayed request can leave its key behind until this lease ends.
+   * Waiting uses up a lease with `keepAlive: false`: keep `timeoutMs` below its TTL, and renew it once the call has resolved.
    * Default: a lease that nothing else uses meanwhile.
    */
   readonly lease?: Lease | undefined;

@@ -210,7 +210,7 @@ export class JobOperations {
     if (keys.size === 0) throw await this.#unknown(name, recordRoot, request);
     const revision = await control(client, name, command, request);
     if (!keys.has(definition) && action !== 'resume') {
-      const message = `the job "${name}" has no process that follows pauses and requests: update its processes, and check their permissions`;
+      const message = `the job "${name}" has no process that follows pauses and requests: check the permissions of its processes`;
       client.runtime.log.warn({ code: 'CONCLAVE_JOB_LIMITED', schedule: name }, message);
     }
     return { revision: `${revision}` };
