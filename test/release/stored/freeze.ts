@@ -11,21 +11,23 @@ import type * as kit from '@conclave/recipes/kit';
 import type { operations } from '@conclave/recipes/operations';
 import { connect, prefix, put } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';
+import { conclaveVersion } from '@conclave/wire';
 import { loadRecipes } from '../upgrade/release.ts';
 import { type Version, versions } from '../versions.ts';
 import { cartOptions, type FrozenRevision, folderOf, isSince, mailOptions, searchOptions } from './frozen.ts';
 
-const version = process.argv[2] as Version;
-const since = (first: Version): boolean => isSince(version, first);
+const version = process.argv[2] ?? '';
+const commit = version === conclaveVersion ? 'HEAD' : versions[version as Version];
+const since = (first: string): boolean => isSince(version, first);
 os.hostname = () => 'web-1';
 syncBuiltinESMExports();
 
 const more = [
   since('0.2.0') && "export * from '@conclave/recipes/kit'; export { operations } from '@conclave/recipes/operations';",
-  since('0.4.0') && "export { startWebhook } from '@conclave/dashboard';",
+  since('0.4.0') && `export { startWebhook } from '@conclave/dashboard${since('0.9.0') ? '/internal' : ''}';`,
 ];
 type More = typeof kit & { operations: typeof operations; startWebhook: typeof startWebhook };
-const release = await loadRecipes<More>(versions[version], more.filter(Boolean).join(' '));
+const release = await loadRecipes<More>(commit, more.filter(Boolean).join(' '));
 if (release === undefined) throw new Error(`the checkout lacks ${version}: run git fetch --unshallow`);
 const dir = folderOf(version);
 mkdirSync(dir);
@@ -120,6 +122,12 @@ if (since('0.2.0')) {
     const reports = prefix('conclave/config/1/process/default/mail/');
     await eventually('the report', async () => (await reader.list(reports)).kvs.some(({ value }) => value.includes('"refused"')), 60_000);
     await eventually('the cache', () => readFileSync(join(dir, 'refused.json'), 'utf8').includes('"refused"'), 60_000);
+  }
+  if (since('0.9.0')) {
+    await release.lock(client, ['cart/42', 'stock/7'], { owner: 'checkout-7', ttlSeconds: 120 });
+    await has('conclave/config/1/process/default/mail/.refused-');
+    await release.config(client, 'bare', searchOptions);
+    await has('conclave/config/1/process/default/bare/');
   }
   if (since('0.4.0')) {
     const receiver = createServer((request, response) => request.resume().on('end', () => response.end()));

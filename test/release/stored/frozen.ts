@@ -1,14 +1,13 @@
 import { join } from 'node:path';
 import { z } from 'zod';
-import { type Version, versions } from '../versions.ts';
 
 /** Writes of one revision. A key without a value was deleted. */
 export type FrozenRevision = [key: string, value?: string, lease?: string][];
 
-export const folderOf = (version: Version): string => join(import.meta.dirname, 'testdata', version);
+export const folderOf = (version: string): string => join(import.meta.dirname, 'testdata', version);
 
-export function isSince(version: Version, first: Version): boolean {
-  return Object.keys(versions).indexOf(version) >= Object.keys(versions).indexOf(first);
+export function isSince(version: string, first: string): boolean {
+  return version.localeCompare(first, 'en', { numeric: true }) >= 0;
 }
 
 // The schemas are strict, so that they refuse any other key that a reader takes for a setting.

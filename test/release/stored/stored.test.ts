@@ -1,7 +1,7 @@
 // Reads the keys and caches that earlier releases wrote. `testdata/README.md` explains how they were made.
 import { cpSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { config, discover, flags, leader, once, schedule, tryLock } from '@conclave/recipes';
+import { config, discover, flags, leader, once, schedule, tryLock, unlock } from '@conclave/recipes';
 import { counter, ids, latch, queue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, del, put } from '@conclave/sdk';
@@ -9,15 +9,14 @@ import { cluster, type TestCluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { stateIn, stateKey } from '../../../packages/dashboard/src/webhook/state.ts';
-import type { Version } from '../versions.ts';
 import { cartOptions, type FrozenRevision, folderOf, isSince, mailOptions } from './frozen.ts';
 
-const releases = readdirSync(join(import.meta.dirname, 'testdata')).filter((name) => /^\d/.test(name)) as Version[];
+const releases = readdirSync(join(import.meta.dirname, 'testdata')).filter((name) => /^\d/.test(name));
 const leaseSeconds = 600;
 const cartValue = { pool: { max: 3 }, login: 'example' };
 
 /** Repeats the writes of a release, each at its revision. */
-async function replay(version: Version, client: Client): Promise<void> {
+async function replay(version: string, client: Client): Promise<void> {
   const lines = readFileSync(join(folderOf(version), 'keys.jsonl'), 'utf8');
   const history = lines.split('\n').flatMap((line): FrozenRevision[] => (line === '' ? [] : [JSON.parse(line)]));
   for (const id of new Set(history.flat().flatMap(([, , lease]) => lease ?? []))) await client.lease.grantById(BigInt(id), leaseSeconds);
@@ -34,7 +33,7 @@ async function replay(version: Version, client: Client): Promise<void> {
 }
 
 describe.for(releases)('the data of %s', (version) => {
-  const since = (first: Version): boolean => isSince(version, first);
+  const since = (first: string): boolean => isSince(version, first);
   const writer = since('0.2.0') ? { application: 'shop', host: 'web-1', pid: 41 } : null;
 
   interface Scene {
@@ -45,7 +44,7 @@ describe.for(releases)('the data of %s', (version) => {
     cache(name: string): string;
   }
 
-  function reads(title: string, first: Version, body: (scene: Scene) => Promise<void>): void {
+  function reads(title: string, first: string, body: (scene: Scene) => Promise<void>): void {
     if (!since(first)) return;
     test(title, async () => {
       using dir = new ScratchDir('stored');
@@ -190,5 +189,25 @@ describe.for(releases)('the data of %s', (version) => {
 
   reads('has the reported default of a flag', '0.8.0', async ({ ops }) => {
     expect((await ops.flags.list({ project: 'shop' })).flags[0]?.declaredDefaults).toMatchObject({ hasTrue: false });
+  });
+
+  reads("keeps an owner's lock until that owner ends it", '0.9.0', async ({ client, ops }) => {
+    expect((await ops.locks.list({ name: 'cart/42' })).locks).toMatchObject([{ holder: { owner: 'checkout-7' } }]);
+    expect(await tryLock(client, 'stock/7')).toBeUndefined();
+    expect(await unlock(client, ['cart/42', 'stock/7'], { owner: 'checkout-7' })).toBe(true);
+    expect(await tryLock(client, 'stock/7')).toBeDefined();
+  });
+
+  reads('passes a refusal on without any process or history', '0.9.0', async ({ client }) => {
+    for (const id of await client.lease.list()) await client.lease.revoke(id);
+    await client.compact((await client.put('later', '')).revision);
+    await using mail = await config(client, 'mail', mailOptions);
+    expect(mail.value).toEqual({ host: 'old', port: 25 });
+  });
+
+  reads('has a default report, whose schema checks changes only while its process runs', '0.9.0', async ({ client, ops }) => {
+    await expect(ops.config.set('bare', 'max', 'many')).rejects.toMatchObject({ code: 'invalid-value' });
+    for (const id of await client.lease.list()) await client.lease.revoke(id);
+    await expect(ops.config.set('bare', 'max', 'many')).resolves.toMatchObject({ revision: expect.any(String) });
   });
 });
