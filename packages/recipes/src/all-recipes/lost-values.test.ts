@@ -30,6 +30,14 @@ class Order {
   readonly print = (): string => 'order';
 }
 
+class User {
+  readonly password = 'secret';
+  readonly greet = (): string => 'hello';
+  toJSON(): object {
+    return { ...this, password: undefined };
+  }
+}
+
 describe.each(stores)('%s', (_, store) => {
   test('refuses a value that would be lost whole', async () => {
     for (const value of [new Set([1]), new Error('why'), Promise.resolve(1), new ArrayBuffer(1)])
@@ -45,6 +53,17 @@ describe.each(stores)('%s', (_, store) => {
 
   test('accepts dates, toJSON, instances and undefined fields', async () => {
     await stored(store, { at: new Date(0), url: new URL('http://a'), order: new Order(), none: undefined });
+  });
+
+  test('accepts the methods that toJSON has copied from its instance', async () => {
+    await stored(store, { user: new User() });
+  });
+
+  test('refuses a function that is no method', async () => {
+    await expect(stored(store, { onDone: () => 1 })).rejects.toThrow('at onDone, a function');
+    await expect(stored(store, { job: { toJSON: () => ({ hooks: { onDone: () => 1 } }) } })).rejects.toThrow(
+      'at job.hooks.onDone, a function',
+    );
   });
 });
 

@@ -52,8 +52,8 @@ function lossIn(given: unknown, isConverted = false): Loss | undefined {
   if (isBuiltIn || (tag !== 'Object' && names.length === 0)) return lost(`${/^[AEIO]/.test(tag) ? 'an' : 'a'} ${tag}`);
   const isInstance = Object.getPrototypeOf(Object.getPrototypeOf(given) ?? Object.prototype) !== null;
   for (const name of names) {
-    // A function in an instance is one of its methods. A `toJSON` may have copied itself into its result.
-    const loss = (isInstance || name === 'toJSON') && typeof fields[name] === 'function' ? undefined : lossIn(fields[name]);
+    // A function in an instance is one of its methods. A `toJSON` may have copied those, or itself, into its result.
+    const loss = (isInstance || isConverted) && typeof fields[name] === 'function' ? undefined : lossIn(fields[name]);
     if (loss !== undefined) return { ...loss, path: `.${name}${loss.path}` };
   }
   return undefined;
