@@ -16,6 +16,8 @@ test.each([
   ['0 3 */1 * 1', 4],
   ['0 0 3 */2 * 1', 2],
   ['0 3 1-7 * */7', 1],
+  ['0 3 */2 * 0-6', 16],
+  ['0 3 1-7 * */1', 7],
 ])('refuses %s, with one form for the days of cron and one for its own', async (pattern, cronDays) => {
   const error = await open(pattern).catch((thrown) => thrown);
   expect(error).toMatchObject({ code: 'invalid-argument' });
@@ -28,3 +30,11 @@ test.each([
 test.each(['0 3 */2 * *', '0 3 * * */2', '0 3 1,15 * 5', '*/5 * * * * *', '@daily'])('accepts %s', async (pattern) => {
   await expect(open(pattern)).resolves.toBeUndefined();
 });
+
+test.each(['0 3 */1 */1 */1', '0 0 3 */1 * 0-6', '0 3 */1 * 1-7', '0 3 1-31 * */1'])(
+  'accepts %s, which restricts no day',
+  async (pattern) => {
+    await expect(open(pattern)).resolves.toBeUndefined();
+    expect(await countDays(pattern)).toBe(31);
+  },
+);

@@ -103,6 +103,8 @@ export function differenceFromCron(pattern: string): string | undefined {
   if (day === undefined || weekday === undefined || weekday.startsWith('+')) return undefined;
   if ([day, weekday].some((field) => field === '*' || field === '?') || ![day, weekday].some((field) => field.startsWith('*')))
     return undefined;
+  // If both fields match every day, both readings agree.
+  if (['*/1', '1-31'].includes(day) && ['*/1', '0-6', '0-7', '1-7'].includes(weekday)) return undefined;
   const written = (days: string, weekdays: string): string =>
     [...fields.slice(0, dayAt), days, fields[dayAt + 1], weekdays, ...fields.slice(dayAt + 3)].join(' ');
   const both = written(day, `+${weekday}`);
