@@ -152,8 +152,7 @@ export interface WorkQueue<T> {
   readonly name: string;
   /**
    * Adds an item, whose value is stored as JSON of at most 64 KiB. A request that is lost or late never adds it twice. After an error
-   * with the outcome `unknown`, the item may have been added. Refuses a value that JSON cannot represent, such as a Set,
-   * and warns if only a part of the value would be lost.
+   * with the outcome `unknown`, the item may have been added. Refuses a value of which JSON would lose a part, such as a Set.
    *
    * @throws ConclaveError `conflict` if `replace` meets an item that is `running` or `dead`, which `details.state` tells.
    * Also `queue-full`, `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
