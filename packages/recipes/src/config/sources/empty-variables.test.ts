@@ -48,6 +48,22 @@ test('the empty text stays if no layer has another value', async () => {
   expect(n.warnings).toEqual([]);
 });
 
+test.for<[string, z.ZodType, unknown, unknown]>([
+  ['a coerced boolean', z.coerce.boolean(), false, true],
+  ['a compared text', z.string().transform((text) => text === 'true'), 'false', 'true'],
+  ['a list', z.preprocess((given) => (given === '' ? [] : given), z.array(z.string())), [], ['db']],
+  ['a fallback', z.string().transform((text) => text || 'db'), 'db', 'other'],
+])('with %s, it refuses the start only if the lower value gives another result', async ([, host, same, other]) => {
+  expect((await open(host, { defaults: { host: same } })).value).toEqual({ host: host.parse('') });
+  expect(n.warnings).toEqual([]);
+  await expect(open(host, { defaults: { host: other } })).rejects.toMatchObject(refusal);
+});
+
+test('it is not set if the schema replaces it with catch', async () => {
+  for (const host of ['db', 'other'])
+    expect((await open(z.enum(['db', 'other']).catch('db'), { defaults: { host } })).value).toEqual({ host });
+});
+
 test('a value that is stored later wins, with a warning', async () => {
   const settings = await open(z.string());
   await n.store.run(n.other.put(stored, 'db'));

@@ -201,6 +201,7 @@ export class TypeResolver<T> {
     if (first.result.issues !== undefined) return first;
     const choices = new Map(first.choices);
     const { settings } = first;
+    const doubtful: (Blank & { readonly output: unknown })[] = [];
     for (const { id, typed, path, at, nth } of first.leaves) {
       const unset = typed.readings.indexOf(undefined);
       const setting = settings[at];
@@ -214,9 +215,14 @@ export class TypeResolver<T> {
       const replacesValue = !isInList && (lower.findLast((value) => value !== undefined) ?? typed.text) !== typed.text;
       if (!isZero && !replacesValue) continue;
       choices.set(id, unset);
-      if (!isZero && output !== undefined) blanks.push({ path, setting });
+      if (!isZero && output !== undefined) doubtful.push({ path, setting, output });
     }
-    return isDeepStrictEqual(choices, first.choices) ? first : await this.#search(choices);
+    if (isDeepStrictEqual(choices, first.choices)) return first;
+    const attempt = await this.#search(choices);
+    const value = attempt.result.issues === undefined ? attempt.result.value : undefined;
+    // The choice does not matter if the schema makes the same of both, such as false.
+    for (const { path, setting, output } of doubtful) if (!isDeepStrictEqual(valueAt(value, path), output)) blanks.push({ path, setting });
+    return attempt;
   }
 
   /** Returns issues for readings that the schema accepts, although they are not what was meant. */
