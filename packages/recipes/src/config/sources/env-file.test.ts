@@ -31,6 +31,12 @@ test('ignores a doubtful value that a later line, a later file or the process ov
   expect(['CART_A', 'CART_B', 'CART_C'].map(variable)).toEqual(['a', 'b', 'c']);
 });
 
+test('takes a name without a value as not set, as Docker does', async () => {
+  const variable = await read('B=b\n', 'A\nexport B\nC # from the host\nD#1\n');
+  expect(['A', 'B', 'C'].map(variable)).toEqual([undefined, 'b', undefined]);
+  expect(() => variable('D')).toThrow('this does not set D');
+});
+
 test('refuses a variable whose only line sets nothing, and no other', async () => {
   const variable = await read('A prod\nset B=1\nC is the port\nC=80\n[section]\nD\0=\0x\0\n');
   for (const name of ['A', 'B', 'D']) expect(() => variable(name)).toThrow(`this does not set ${name}`);

@@ -40,6 +40,8 @@ function doubtfulValues(text: string, parse: (text: string) => Record<string, st
     const number = at + 1;
     const [name, first = ''] = Object.entries(parse(line))[0] ?? [];
     if (name === undefined) {
+      // For Docker and a shell, a name alone passes on the variable of the host. No value is lost.
+      if (/^\s*(?:export\s+)?\w+(?:\s+#.*|\s*)$/.test(line)) continue;
       // Null characters come from a line that PowerShell has appended.
       const meant = /^\s*(?:set\s+|export\s+|\$env:)?([a-z_]\w*)/i.exec(line.replaceAll('\0', ''))?.[1];
       if (meant !== undefined && !Object.hasOwn(all, meant))
