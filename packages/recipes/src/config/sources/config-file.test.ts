@@ -61,6 +61,8 @@ describe('an invalid file is rejected with the line and the cause', () => {
   test.each([
     ['a.json', '{\n  "a": 1,\n}', 'a.json, line 3: expected a name in double quotes, and no comma after the last item'],
     ['a.json', '{\n  // first\n  "a": 1\n}', 'a.json, line 2: JSON does not support comments: remove them, or use YAML'],
+    ['a.json', '{\n  # first\n  "a": 1\n}', 'a.json, line 2: JSON does not support comments: remove them, or use YAML'],
+    ['a.json', '{\n  "a": 1 #first\n}', 'a.json, line 2: JSON does not support comments: remove them, or use YAML'],
     ['a.json', '{\n  "a": 1\n  "b": 2\n}', 'a.json, line 3: expected a comma or the end of the list or object'],
     ['a.json', "{\n  'a': 1\n}", 'a.json, line 2: this is not JSON: put names and texts in double quotes'],
     ['a.json', '{\n  "a" 1\n}', 'a.json, line 2: expected a colon after the name'],

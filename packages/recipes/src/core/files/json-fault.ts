@@ -7,13 +7,20 @@ export interface JsonFault {
 }
 
 const badText = 'a text is not closed on its line, or contains an invalid escape';
+const comment = 'JSON does not support comments: remove them, or use YAML';
+
+/** Causes for characters that the parser only reports as unknown. */
+const causesByCharacter: Readonly<Record<string, string>> = {
+  '#': comment,
+  '\u00A0': 'JSON does not accept a no-break space here: replace it with a normal space',
+};
 
 const causes: Partial<Record<ReturnType<typeof nameOfCode>, string>> = {
   ColonExpected: 'expected a colon after the name',
   CommaExpected: 'expected a comma or the end of the list or object',
   EndOfFileExpected: 'unexpected text after the end of the value',
   InvalidCharacter: badText,
-  InvalidCommentToken: 'JSON does not support comments: remove them, or use YAML',
+  InvalidCommentToken: comment,
   InvalidEscapeCharacter: badText,
   InvalidUnicode: badText,
   PropertyNameExpected: 'expected a name in double quotes, and no comma after the last item',
@@ -30,10 +37,7 @@ export async function jsonFault(source: string): Promise<JsonFault> {
   let first: JsonFault | undefined;
   const onError: JSONVisitor['onError'] = (code, offset) => {
     const cause = causes[printParseErrorCode(code)] ?? 'this is not JSON: put names and texts in double quotes';
-    first ??= {
-      offset,
-      cause: source[offset] === '\u00A0' ? 'JSON does not accept a no-break space here: replace it with a normal space' : cause,
-    };
+    first ??= { offset, cause: causesByCharacter[source.charAt(offset)] ?? cause };
   };
   visit(source, { onError }, { disallowComments: true });
   if (first !== undefined && first.offset >= source.trimEnd().length) return { ...first, cause: 'unexpected end of the file' };
