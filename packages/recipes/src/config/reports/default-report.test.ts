@@ -99,6 +99,19 @@ test.each([
   expect(await c.run(ops.check('cart', path, value))).toMatchObject({ isValid: true, isChecked: false });
 });
 
+test.each([undefined, true])('a running process refuses no name of another that does not run now (report: %s)', async (report) => {
+  const ops = operations(client).config;
+  await c.run((await run({ schema: z.object({ batchSize: z.number().optional() }), report }, 1_000)).close());
+  await run({}, 6_000);
+  expect(await c.run(ops.check('cart', 'batchSize', 5))).toMatchObject({ isValid: true, isChecked: false });
+  const file = { name: 'cart.yaml', text: 'batchSize: 5' };
+  await expect(c.run(ops.import('cart', file, { wait: true }))).rejects.toMatchObject({ code: 'invalid-value' });
+  expect((await c.run(ops.import('cart', file))).warnings).toEqual([expect.stringMatching(/no running process has the path/)]);
+  await expect(c.run(ops.set('cart', 'batchSiz', 5))).rejects.toMatchObject({ code: 'invalid-value' });
+  await run({ report: true }, 1_000);
+  await expect(c.run(ops.set('cart', 'batchSize', 6))).rejects.toMatchObject({ code: 'invalid-value' });
+});
+
 test('scripts do not displace the schema of a full report', async () => {
   await c.run((await run({ report: true }, 1_000)).close());
   await c.run((await run({}, 1_000)).close());

@@ -1,5 +1,12 @@
 import type { KeyValue, Namespace } from '@conclave/sdk';
-import { type LocalValue, type ReportedVersion, reportsIn, type ServiceReport, type SettingIssue } from '../../config/reports/report.ts';
+import {
+  type LocalValue,
+  type ReportedProcess,
+  type ReportedVersion,
+  reportsIn,
+  type ServiceReport,
+  type SettingIssue,
+} from '../../config/reports/report.ts';
 import { type LayerAddress, namesOf, prefixBelow, type Stored, textOf, withChanges } from '../../config/storage/layout.ts';
 import { type JsonSchema, unknownName } from '../../config/validation/json-schema.ts';
 import { areRelated, partsOf, type Setting, winningSetting } from '../../config/values/setting.ts';
@@ -134,13 +141,23 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
   const unknown = allowsNew ? [] : lacking;
   // A path without a similar name is an error only if every service that reads the layer was checked.
   const knowsAllReaders = whyIncomplete === undefined && (place.names.length >= 2 || proposal.hasNoOtherReaders === true);
-  const misspelt = unknown.filter(({ meant }) => schemas.length > 0 && (meant !== undefined || knowsAllReaders));
+  const others = proposal.hasNoOtherReaders === true ? [] : [...reports.values()].flatMap(otherSchemasOf);
+  const unowned = others.length === 0 ? unknown : unknownPaths(written, others);
+  const doubtful = unknown.filter(({ path }) => unowned.some((one) => one.path === path));
+  const misspelt = doubtful.filter(({ meant }) => schemas.length > 0 && (meant !== undefined || knowsAllReaders));
   const issues = [
     ...misspelt.map(({ path, reason }) => ({ path, reason })),
     ...services.flatMap((one) => (one.result === 'invalid' ? one.issues : [])),
   ];
-  const whyUnchecked = whyIncomplete ?? (unknown.length === misspelt.length ? null : 'no reported schema has the path');
+  const whyUnknown = doubtful.length === misspelt.length ? 'no running process has the path' : 'no reported schema has the path';
+  const whyUnchecked = whyIncomplete ?? (unknown.length === misspelt.length ? null : whyUnknown);
   return { isValid: issues.length === 0, isChecked: whyUnchecked === null, whyUnchecked, issues: distinct(issues), services };
+}
+
+/** Returns all stored schemas of a service whose processes report only by default. A script or a worker may have names of its own. */
+function otherSchemasOf({ versions, processes }: ServiceReport): readonly JsonSchema[] {
+  const isBare = ({ version }: ReportedProcess): boolean => versions.some((one) => one.version === version && one.isBare);
+  return processes.length > 0 && processes.every(isBare) ? versions.map(({ schema }) => schema).filter((schema) => schema !== null) : [];
 }
 
 export function unusable({ key }: ReportedVersion, reason: string): Problem {
