@@ -203,8 +203,13 @@ test('addresses that no other machine can call are refused, also in update', asy
     '[object Object]',
     '$HOST:80',
     'http://undefined:80',
+    'http:///a',
+    '/api',
+    'dns:///0.0.0.0:80',
+    'dns:///:80',
   );
   const right = ['10.0.0.0:80', '[::1]:80', '::1', '[fe80::]:80', 'localhost:80', 'a', 'undefined.example:80', 'unix:///a', 'http://a/b:0'];
+  right.push('ipc:///a', '/run/a.sock', 'dns:///cart:80', 'xds:///cart');
   await c.run(async () => {
     const session = await client.session();
     for (const address of wrong) await expect(register(client, 'cart', { address, session })).rejects.toMatchObject(refusal);

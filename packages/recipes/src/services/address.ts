@@ -22,8 +22,9 @@ export function assertReachable(address: string): void {
 
 /** Returns why no other machine can call an address, or undefined. */
 export function unreachableBecause(address: string): string | undefined {
-  if (address.startsWith('unix:')) return undefined;
-  const { host, port } = hostAndPortOf(address);
+  if (/^(?:unix|ipc):|\.sock$/.test(address)) return undefined;
+  // A target of gRPC has its host in the path.
+  const { host, port } = hostAndPortOf(address.replace(/^(?:dns|xds):\/\/\//, ''));
   const isMissing = (part: string | undefined): boolean => /^(?:undefined|null|NaN|\[object \w+\]|\$.*)$/.test(part ?? '');
   if (isMissing(host) || isMissing(port) || port === '') return 'a part of it comes from a variable that is not set';
   if (/^\[?(?:[0:.]*|::ffff:0\.0\.0\.0|\*)\]?$/i.test(host)) return 'it is an address to listen on, and names no machine';
