@@ -232,6 +232,18 @@ describe('NestJS', () => {
     expect((await operations(client).jobs.list()).jobs).toMatchObject([{ name: 'sync' }]);
   });
 
+  test('starts the job of a class with two tokens, and refuses two instances from factories', async () => {
+    class Job {
+      @Scheduled('sync', '0 3 * * *')
+      work(): void {}
+    }
+    await (await create([Job, { provide: 'port', useClass: Job }])).init();
+    expect(logged).toEqual([]);
+    const useFactory = (): Job => new Job();
+    const tenants = await create(['a', 'b'].map((provide) => ({ provide, useFactory })));
+    await expect(tenants.init()).rejects.toThrow('both declare the job "sync"');
+  });
+
   test('gives the health check of a leader its instance, and ends the leadership when it fails', async () => {
     function check(this: Mailer): boolean {
       return this.signal === undefined;

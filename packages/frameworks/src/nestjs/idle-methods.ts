@@ -5,12 +5,13 @@ import { type Duty, dutiesOf } from './decorators.ts';
 
 interface Owner {
   readonly duty: Duty;
-  readonly token: unknown;
+  /** Class that Nest has instantiated, or else the token of a factory or a value. */
+  readonly source: unknown;
   readonly instance: object;
 }
 
 /**
- * Returns the further instances of providers that several modules list, whose methods the first instance runs.
+ * Returns the further instances of providers that several modules or tokens name, whose methods the first instance runs.
  *
  * @throws ConclaveError `invalid-argument` for a method that would not run as its decorator says
  */
@@ -36,10 +37,11 @@ export function checkMethods(modules: ModulesContainer, log: Logger): ReadonlySe
     }
     if (typeof instance !== 'object' || instance === null || seen.has(instance)) continue;
     seen.add(instance);
+    const source = wrapper.isFactory ? token : (metatype ?? token);
     for (const duty of dutiesOf(instance)) {
-      const owner: Owner = owners.get(duty.subject) ?? { duty, token, instance };
+      const owner: Owner = owners.get(duty.subject) ?? { duty, source, instance };
       owners.set(duty.subject, owner);
-      if (owner.duty === duty && owner.token === token) {
+      if (owner.duty === duty && owner.source === source) {
         if (owner.instance !== instance) copies.add(instance);
         continue;
       }
