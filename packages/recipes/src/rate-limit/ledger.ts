@@ -6,6 +6,8 @@ import { type Bucket, bucketKey, drained, type Rate, readBucket, usedAt } from '
 
 /** Time after a report for which `take` grants tokens on credit. A reservation stays valid as long after it is due. */
 const creditMs = 1_000;
+/** Part of the room in the bucket that `take` may use on credit after a lost race. */
+const shareInRace = 0.01;
 
 /** Call of `take`. */
 export interface Wish {
@@ -31,6 +33,7 @@ export class Ledger {
   readonly #rate: Rate;
   readonly #waiting: () => Iterable<Wish>;
   #lastReport = { at: Number.NEGATIVE_INFINITY, tookMs: 0 };
+  #lostRaceAt = Number.NEGATIVE_INFINITY;
   #reservation: Reservation | undefined;
   #known: Pick<Bucket, 'used' | 'clockMs'> | undefined;
   #knownRevision = 0n;
@@ -51,9 +54,11 @@ export class Ledger {
     return this.#reportedAt(this.#clockMs) + this.unreported;
   }
 
-  /** Whether the last report is recent enough for `take` to go by it. */
-  get hasCredit(): boolean {
-    return this.#ageMs < creditMs;
+  /** Returns whether `take` may go by the last report, or by the read of a report that has lost a race for an ample bucket. */
+  hasCredit(amount: number): boolean {
+    if (this.#ageMs < creditMs) return true;
+    const hasRaced = this.#client.runtime.monotonic() - this.#lostRaceAt < creditMs;
+    return hasRaced && this.unreported + amount <= shareInRace * (this.#rate.limit - this.used);
   }
 
   /** Whether a busy process must report now, so that its credit does not end while it waits for the store. */
@@ -91,7 +96,7 @@ export class Ledger {
       amount = this.unreported;
       const used = this.#reportedAt(clockMs) + amount;
       const [first] = this.#waiting();
-      const mustReserve = first !== undefined && !this.hasCredit && this.#reservationFor(first.amount) === undefined;
+      const mustReserve = first !== undefined && !this.hasCredit(first.amount) && this.#reservationFor(first.amount) === undefined;
       reservation = mustReserve ? this.#reserve(first, used) : undefined;
       if (mustReserve && reservation === undefined && amount === 0) return new Map();
       written = { used: used + (reservation?.amount ?? 0), clockMs };
@@ -99,6 +104,7 @@ export class Ledger {
       return new Map([[target, JSON.stringify(bucket)]]);
     };
     const onConflict = (conflicts: number): Promise<void> => {
+      this.#lostRaceAt = client.runtime.monotonic();
       onLostRace?.();
       return afterConflict(client.runtime, conflicts);
     };

@@ -149,7 +149,7 @@ export class Limiter {
     if (ledger.unreported + amount > batch) return this.#askStore(amount);
     const excess = ledger.used + amount - limit;
     if (excess > 0) return Math.ceil((excess * perMs) / limit);
-    if (!isTry && !ledger.hasCredit) return this.#askStore(amount);
+    if (!isTry && !ledger.hasCredit(amount)) return this.#askStore(amount);
     ledger.unreported += amount;
     if (ledger.unreported >= batch / 2 || (!isTry && ledger.isCreditEnding)) this.#report();
     return 0;
@@ -242,6 +242,7 @@ export class Limiter {
       cancel();
       cancel = bePatient();
       this.#setSynced(true);
+      if (this.#ledger instanceof Ledger) this.#serve();
     };
     const mayRetry = (error: unknown): boolean => {
       this.#trouble = error;

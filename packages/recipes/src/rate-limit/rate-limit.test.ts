@@ -193,6 +193,27 @@ test('never makes a busy process wait for a store that is 150 ms away', async ()
   }
 });
 
+test('serves a hundred busy processes far below the limit, although their reports conflict', async () => {
+  await using c = await cluster({ size: 1, delayMs: [3, 6] });
+  const fleet = [];
+  for (let at = 0; at < 100; at++) fleet.push(await c.run(rateLimit(await c.client(), 'mail', { limit: 100_000, perMs: 60_000 })));
+  const takes: Promise<void>[] = [];
+  for (let round = 0; round < 15; round++) {
+    takes.push(...fleet.map((limit) => limit.take(1, { timeoutMs: 200 })));
+    for (const take of takes) take.catch(() => undefined);
+    await c.advance(200);
+  }
+  await expect(Promise.all(takes)).resolves.toHaveLength(1_500);
+});
+
+test('gives no credit to processes that race for a small limit', async () => {
+  await using c = await cluster({ size: 1, delayMs: [3, 6] });
+  const fleet = [];
+  for (let at = 0; at < 30; at++) fleet.push(await c.run(rateLimit(await c.client(), 'mail', slow)));
+  const takes = await c.run(Promise.allSettled(fleet.map((limit) => limit.take(1, { timeoutMs: 20_000 }))));
+  expect(takes.filter(({ status }) => status === 'fulfilled')).toHaveLength(slow.limit);
+});
+
 test('serves an idle process beside greedy ones that keep the bucket in debt', async () => {
   await using c = await cluster({ size: 1 });
   const stop = new AbortController();
