@@ -28,10 +28,12 @@ export function medianOf(runs: readonly Figures[], name: Figure): number {
   return runs.map((run) => run[name]).sort((one, other) => one - other)[runs.length >> 1] as number;
 }
 
+export function hasWorseMedian(runs: readonly Figures[], others: readonly Figures[], name: Figure): boolean {
+  const { factor, margin } = tolerances[name];
+  return medianOf(runs, name) > factor * medianOf(others, name) + margin;
+}
+
 /** Returns the figures whose median is clearly worse than that of the other runs, and also worse than each of those runs. */
 export function worseFigures(runs: readonly Figures[], others: readonly Figures[]): readonly Figure[] {
-  return figureNames.filter((name) => {
-    const { factor, margin } = tolerances[name];
-    return medianOf(runs, name) > Math.max(factor * medianOf(others, name) + margin, ...others.map((other) => other[name]));
-  });
+  return figureNames.filter((name) => hasWorseMedian(runs, others, name) && others.every((other) => medianOf(runs, name) > other[name]));
 }

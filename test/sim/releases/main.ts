@@ -13,7 +13,7 @@ import { bundle, unpack } from '../../release/upgrade/release.ts';
 import { lastRelease } from '../../release/versions.ts';
 import { type Cell, cells } from './cells.ts';
 import { type Exception, exceptions } from './exceptions.ts';
-import { type Figures, figureNames, medianOf, worseFigures } from './figures.ts';
+import { type Figure, type Figures, figureNames, hasWorseMedian, medianOf, worseFigures } from './figures.ts';
 
 const { values, positionals } = parseArgs({
   allowPositionals: true,
@@ -24,6 +24,8 @@ if (!Number.isInteger(seeds) || seeds < 1) throw new Error(`--seeds takes a whol
 const chosen = positionals.length === 0 ? sampleOf(cells, 3) : cells.filter(({ name }) => positionals.some((part) => name.includes(part)));
 if (chosen.length === 0) throw new Error(`No cell has that name. The cells are:\n${cells.map(({ name }) => name).join('\n')}`);
 
+/** Number of seeds that decide a figure which looks worse. In an overload, the failed calls of one release range from 0 to over 30. */
+const decidingSeeds = Math.max(seeds, 25);
 const dir = join('.cache', 'sim', 'releases');
 const say = (line: string): void => void process.stdout.write(`${line}\n`);
 
@@ -42,10 +44,11 @@ async function startWorker(commit?: string): Promise<ChildProcess> {
   return worker;
 }
 
-async function runsOf(cell: Cell, worker: ChildProcess, commit?: string): Promise<Figures[]> {
-  const file = join(dir, `${commit ?? 'tree'} ${seeds} ${cell.name}.json`);
+async function runsOf(cell: Cell, count: number, commit?: string): Promise<Figures[]> {
+  const worker = commit === undefined ? ourWorker : theirWorker;
+  const file = join(dir, `${commit ?? 'tree'} ${count} ${cell.name}.json`);
   if (values.reuse && commit !== undefined && existsSync(file)) return JSON.parse(readFileSync(file, 'utf8'));
-  worker.send({ name: cell.name, seeds });
+  worker.send({ name: cell.name, seeds: count });
   const [runs] = await once(worker, 'message');
   writeFileSync(file, JSON.stringify(runs));
   return runs;
@@ -61,12 +64,20 @@ const row = (title: string, columns: readonly string[]): string =>
   `  ${title.padEnd(26)}${columns.map((text) => text.padStart(11)).join('')}`;
 for (const cell of chosen) {
   say(`\n${cell.name}\n${row('', ['release', 'this tree'])}`);
-  const [released, today] = await Promise.all([runsOf(cell, theirWorker, lastRelease), runsOf(cell, ourWorker)]);
+  const runBoth = (count: number): Promise<[Figures[], Figures[]]> => Promise.all([runsOf(cell, count, lastRelease), runsOf(cell, count)]);
+  let [released, today] = await runBoth(seeds);
+  const exceptionFor = (figure: Figure): Exception | undefined =>
+    exceptions.find(({ cells, bounds }) => cells.test(cell.name) && medianOf(today, figure) <= (bounds[figure] ?? 0));
+  const suspects = worseFigures(today, released);
+  if (decidingSeeds > seeds && suspects.some((figure) => exceptionFor(figure) === undefined)) {
+    say(`  with ${decidingSeeds} seeds:`);
+    [released, today] = await runBoth(decidingSeeds);
+  }
   for (const figure of figureNames) {
     const medians = [released, today].map((runs) => `${Number(medianOf(runs, figure).toFixed(figure === 'log entries a lock' ? 2 : 0))}`);
     let remark = '';
-    if (worseFigures(today, released).includes(figure)) {
-      const listed = exceptions.find(({ cells, bounds }) => cells.test(cell.name) && medianOf(today, figure) <= (bounds[figure] ?? 0));
+    if (suspects.includes(figure) && hasWorseMedian(today, released, figure)) {
+      const listed = exceptionFor(figure);
       if (listed === undefined) problems.push(`${cell.name}: "${figure}" is ${medians[1]}, and ${medians[0]} in the last release.`);
       else used.add(listed);
       remark = `  worse (${listed === undefined ? 'NOT LISTED' : 'accepted'})`;
