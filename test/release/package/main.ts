@@ -96,7 +96,11 @@ async function checkGit(): Promise<void> {
     deepEqual([firstCommands.length, firstCommands[0]], [3, `npm install ${fromGit}`]),
   );
   await check(`npm install ${fromGit}`, () => npm(dir, 'install', ...gitWords));
-  await check('from git: npm ls and npm sbom', () => checkInventory(dir));
+  await check('from git: npm ls and npm sbom', async () => {
+    // A bill of materials needs the name of the project.
+    await npm(dir, 'pkg', 'set', 'name=from-git', 'version=1.0.0');
+    await checkInventory(dir);
+  });
   await check('from git: conclave-server --version', () => checkCommand(dir));
   await check('from git: conclave dev, its page and a lock', () => checkByNpx(dir));
   await check('from git: the first program', () => checkFirstProgram({ dir, node: [process.execPath] }));

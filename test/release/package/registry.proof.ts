@@ -68,7 +68,7 @@ afterAll(async () => {
 test('sets the version, and publishes only once that is committed and tagged', async () => {
   await follow('npm run set-version -- VERSION');
   const { acceptDependencies } = JSON.parse(await shell('cat package.json', clone));
-  expect(new Set(Object.values(acceptDependencies))).toEqual(new Set([version]));
+  expect(new Set(Object.values(acceptDependencies))).toEqual(new Set([version, '*']));
   await expect(follow('npm run release -- --publish REGISTRY')).rejects.toThrow('uncommitted changes');
   await follow('git commit -am "Release VERSION"');
   await expect(follow('npm run release -- --publish REGISTRY')).rejects.toThrow('does not have the tag');

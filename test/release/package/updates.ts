@@ -128,7 +128,8 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
   );
 
   // Projects with and without the guide's optional peers must both work.
-  if (kind === 'tarball' && manager !== 'pnpm') listOptionalPeers(dir);
+  const hasPeers = kind === 'tarball' && manager !== 'pnpm';
+  if (hasPeers) listOptionalPeers(dir);
 
   const step = (what: string, command: string, source: string, wantedPin: string): Promise<void> =>
     check(`${tool} from ${kind}: ${what}`, async () => {
@@ -144,7 +145,10 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
     const releasedPin = JSON.parse(await run('git', ['show', `${lastRelease}:package.json`])).dependencies.croner;
     await step('install the last release', install, release, releasedPin);
     await step('update from it', update, sources.present, pin);
+    // The changelog has this step for a rollback to 0.8.0.
+    await shell('npm pkg delete peerDependencies peerDependenciesMeta');
     await step('roll back to it', update, release, releasedPin);
+    if (hasPeers) listOptionalPeers(dir);
     await step('update again', update, sources.present, pin);
   } else await step('install', install, sources.present, pin);
   await step('repeat the install', install, sources.present, pin);
