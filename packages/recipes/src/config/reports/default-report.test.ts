@@ -199,3 +199,19 @@ test.each([false, true])('the doctor is critical while an empty variable meets a
   await c.run(client.delete('conclave/config/1/service/default/cart/login'));
   expect(await stops()).toEqual([]);
 });
+
+test('the doctor is critical for a script that cannot start, until it has run with a corrected schema', async () => {
+  const ops = operations(client);
+  const stops = async () => (await c.run(ops.doctor.check())).findings.filter(({ code }) => code === 'setting-stops-start');
+  const script = async (own: ConfigOptions['schema']): Promise<void> => {
+    const process = await c.client();
+    await c.run(config(process, 'cart', { schema: own }).finally(() => process.close()));
+  };
+  await c.run(ops.config.import('cart', { name: 'cart.json', text: '{ "limit": 50, "mode": "fast" }' }));
+  await script(schema);
+  await expect(script(z.object({ limit: z.number().max(5) }))).rejects.toMatchObject({ code: 'invalid-value' });
+  await script(schema);
+  expect(await stops()).toMatchObject([{ severity: 'critical' }]);
+  await script(z.object({ limit: z.number() }));
+  expect(await stops()).toEqual([]);
+});

@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import { del, isRetryable, key as keyOf, type Namespace, prefix, put } from '@conclave/sdk';
+import { del, isRetryable, key as keyOf, type Namespace, prefix, put, type RequestOptions } from '@conclave/sdk';
 import { Gate, sleep } from '@conclave/sdk/internal';
 import { changesIn, isInStore, type RefusedChange, refusalKeyOf, refusalsPrefixOf, stopKeyOf } from '../storage/lasting-refusals.ts';
 import { Layout, locate, pathIn, textOf } from '../storage/layout.ts';
@@ -96,12 +96,20 @@ export class RefusalKeeper {
     await this.#noted;
   }
 
-  /** Deletes the records that are over. Marks a refusal that only this schema may disprove, so that it revives no retired values. */
+  /** Same as {@link deleteOver}, but in the background, and until the store answers. */
   clean(): void {
-    const { client, names, active } = this.#init;
-    const options = { signal: this.#signal };
-    const { prefixes } = new Layout(names);
     const own = new Set(this.#recorded);
+    this.#send(() => this.deleteOver({ signal: this.#signal }, own));
+  }
+
+  /**
+   * Deletes the records that are over. Marks a refusal that only this schema may disprove, so that it revives no retired values.
+   *
+   * @param own - revisions that this process has refused
+   */
+  async deleteOver(options: RequestOptions, own: ReadonlySet<string> = this.#recorded): Promise<void> {
+    const { client, names, active } = this.#init;
+    const { prefixes } = new Layout(names);
     const isOverridden = ({ key, path }: RefusedChange): boolean =>
       (active.accepted?.value.settings ?? []).some(
         (one) =>
@@ -117,21 +125,19 @@ export class RefusalKeeper {
       return isRead(change) && !isInStore(change, active.actual) ? rest : change;
     };
     const isOver = (change: RefusedChange): boolean => isRead(change) && !(isInStore(change, active.actual) && isOverridden(change));
-    this.#send(async () => {
-      const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
-      for (const { key, value, modRevision } of kvs) {
-        const changes = changesIn(value);
-        const isDisproved = active.hasLoaded && (key === stopKeyOf(names) ? this.#belowBlanks === '' : active.actual === active.inUse);
-        // Another process may have refused a change that this one has yet to see.
-        const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
-        if (!isSeen) continue;
-        const isValid = isDisproved && changes.every(isOver);
-        const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
-        const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
-        const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
-        if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
-      }
-    });
+    const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
+    for (const { key, value, modRevision } of kvs) {
+      const changes = changesIn(value);
+      const isDisproved = active.hasLoaded && (key === stopKeyOf(names) ? this.#belowBlanks === '' : active.actual === active.inUse);
+      // Another process may have refused a change that this one has yet to see.
+      const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
+      if (!isSeen) continue;
+      const isValid = isDisproved && changes.every(isOver);
+      const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
+      const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
+      const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
+      if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
+    }
   }
 
   #send(request: () => Promise<unknown>): void {

@@ -351,6 +351,8 @@ export class Reporter {
     if (kvs[0]?.value.endsWith(JSON.stringify(description).slice(1)) === true) return;
     await client.put(key, JSON.stringify({ ...processOf(client), ...description }), options);
     await this.#deleteOldVersions(options);
+    // A script may have failed to start with its last schema, and ends before it writes a record.
+    await this.refusals.deleteOver(options);
   }
 
   async #markSecrets(options: Cancellable): Promise<void> {
