@@ -128,7 +128,7 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
   );
 
   // Projects with and without the guide's optional peers must both work.
-  const hasPeers = kind === 'tarball' && manager !== 'pnpm';
+  const hasPeers = kind === 'tarball' && manager === 'npm';
   if (hasPeers) listOptionalPeers(dir);
 
   const step = (what: string, command: string, source: string, wantedPin: string): Promise<void> =>
