@@ -34,7 +34,7 @@ class User {
   readonly password = 'secret';
   readonly greet = (): string => 'hello';
   toJSON(): object {
-    return { ...this, password: undefined };
+    return { ...(this as object), password: undefined };
   }
 }
 
