@@ -6,8 +6,8 @@ import { type Bucket, bucketKey, drained, type Rate, readBucket, usedAt } from '
 
 /** Time after a report for which `take` grants tokens on credit. A reservation stays valid as long after it is due. */
 const creditMs = 1_000;
-/** Part of the room in the bucket that `take` may use on credit after a lost race. */
-const shareInRace = 0.01;
+/** Credit while reports lose their races: its longest time after a report, and its part of the room in the bucket. */
+const inRace = { creditMs: 10_000, share: 0.01 };
 
 /** Call of `take`. */
 export interface Wish {
@@ -58,7 +58,7 @@ export class Ledger {
   hasCredit(amount: number): boolean {
     if (this.#ageMs < creditMs) return true;
     const hasRaced = this.#client.runtime.monotonic() - this.#lostRaceAt < creditMs;
-    return hasRaced && this.unreported + amount <= shareInRace * (this.#rate.limit - this.used);
+    return hasRaced && this.#ageMs < inRace.creditMs && this.unreported + amount <= inRace.share * (this.#rate.limit - this.used);
   }
 
   /** Whether a busy process must report now, so that its credit does not end while it waits for the store. */

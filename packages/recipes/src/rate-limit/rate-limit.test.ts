@@ -197,6 +197,7 @@ test('serves a hundred busy processes far below the limit, although their report
   await using c = await cluster({ size: 1, delayMs: [3, 6] });
   const fleet = [];
   for (let at = 0; at < 100; at++) fleet.push(await c.run(rateLimit(await c.client(), 'mail', { limit: 100_000, perMs: 60_000 })));
+  await c.run(Promise.all(fleet.map((limit) => limit.take())));
   const takes: Promise<void>[] = [];
   for (let round = 0; round < 15; round++) {
     takes.push(...fleet.map((limit) => limit.take(1, { timeoutMs: 200 })));
@@ -206,12 +207,16 @@ test('serves a hundred busy processes far below the limit, although their report
   await expect(Promise.all(takes)).resolves.toHaveLength(1_500);
 });
 
-test('gives no credit to processes that race for a small limit', async () => {
+test.each([10, 200])('gives no credit to new processes that race for a limit of %d', async (limit) => {
   await using c = await cluster({ size: 1, delayMs: [3, 6] });
-  const fleet = [];
-  for (let at = 0; at < 30; at++) fleet.push(await c.run(rateLimit(await c.client(), 'mail', slow)));
-  const takes = await c.run(Promise.allSettled(fleet.map((limit) => limit.take(1, { timeoutMs: 20_000 }))));
-  expect(takes.filter(({ status }) => status === 'fulfilled')).toHaveLength(slow.limit);
+  const options = { limit, perMs: 86_400_000, batch: limit };
+  const script = async (): Promise<void> => {
+    const client = await c.client();
+    await (await rateLimit(client, 'mail', options)).take();
+    c.crash(client);
+  };
+  await c.run(Promise.all(Array.from({ length: 8 }, script)));
+  expect(takeAll(await c.run(rateLimit(await c.client(), 'mail', options)))).toBe(limit - 8);
 });
 
 test('serves an idle process beside greedy ones that keep the bucket in debt', async () => {

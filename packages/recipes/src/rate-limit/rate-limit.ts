@@ -63,7 +63,8 @@ export interface RateLimit extends AsyncDisposable {
   tryTake(amount?: number): boolean;
   /**
    * Waits until there is room, and takes tokens. The calls of one object are served in order. Also waits until the store has
-   * recorded the tokens, unless this object has reported to it within the last second.
+   * recorded the tokens, unless this object has reported to it within the last second. While the reports of a busy fleet conflict, that
+   * time grows to ten seconds, for up to 1 % of the tokens that are left.
    *
    * @param amount - from 1 to `batch`. Default: 1.
    * @throws ConclaveError `rate-limit-timeout`, `cancelled`, `client-closed`, `invalid-argument`
