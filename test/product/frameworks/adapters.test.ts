@@ -244,6 +244,18 @@ describe('NestJS', () => {
     await expect(tenants.init()).rejects.toThrow('both declare the job "sync"');
   });
 
+  test('refuses one class under two tokens in two modules, which may give it other dependencies', async () => {
+    class Job {
+      @Scheduled('sync', '0 3 * * *')
+      work(): void {}
+    }
+    const regions = ['eu', 'us'].map((provide) => ({ module: class Region {}, providers: [{ provide, useClass: Job }] }));
+    const module = await Test.createTestingModule({ imports: [ConclaveModule.forRoot(base), ...regions] }).compile();
+    const app = module.createNestApplication();
+    onTestFinished(() => app.close().catch(() => undefined));
+    await expect(app.init()).rejects.toThrow('both declare the job "sync"');
+  });
+
   test('gives the health check of a leader its instance, and ends the leadership when it fails', async () => {
     function check(this: Mailer): boolean {
       return this.signal === undefined;

@@ -5,13 +5,16 @@ import { type Duty, dutiesOf } from './decorators.ts';
 
 interface Owner {
   readonly duty: Duty;
-  /** Class that Nest has instantiated, or else the token of a factory or a value. */
-  readonly source: unknown;
+  readonly token: unknown;
+  /** Class that Nest has instantiated, unless a factory has, and the module that has provided its dependencies. */
+  readonly type: unknown;
+  readonly host: unknown;
   readonly instance: object;
 }
 
 /**
- * Returns the further instances of providers that several modules or tokens name, whose methods the first instance runs.
+ * Returns the further instances of providers that several modules list, or one module under two tokens.
+ * The first instance runs their methods.
  *
  * @throws ConclaveError `invalid-argument` for a method that would not run as its decorator says
  */
@@ -37,11 +40,12 @@ export function checkMethods(modules: ModulesContainer, log: Logger): ReadonlySe
     }
     if (typeof instance !== 'object' || instance === null || seen.has(instance)) continue;
     seen.add(instance);
-    const source = wrapper.isFactory ? token : (metatype ?? token);
+    const type = wrapper.isFactory ? token : (metatype ?? token);
+    const { host } = wrapper;
     for (const duty of dutiesOf(instance)) {
-      const owner: Owner = owners.get(duty.subject) ?? { duty, source, instance };
+      const owner: Owner = owners.get(duty.subject) ?? { duty, token, type, host, instance };
       owners.set(duty.subject, owner);
-      if (owner.duty === duty && owner.source === source) {
+      if (owner.duty === duty && (owner.token === token || (owner.type === type && owner.host === host))) {
         if (owner.instance !== instance) copies.add(instance);
         continue;
       }
