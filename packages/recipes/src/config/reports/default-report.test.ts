@@ -112,6 +112,12 @@ test.each([undefined, true])('a running process refuses no name of another that 
   await expect(c.run(ops.set('cart', 'batchSize', 6))).rejects.toMatchObject({ code: 'invalid-value' });
 });
 
+test("a script's open schema does not let a misspelt name pass", async () => {
+  await c.run((await run({ schema: z.looseObject({}) }, 1_000)).close());
+  await run({}, 6_000);
+  await expect(c.run(operations(client).config.set('cart', 'limmit', 5))).rejects.toMatchObject({ code: 'invalid-value' });
+});
+
 test('scripts do not displace the schema of a full report', async () => {
   await c.run((await run({ report: true }, 1_000)).close());
   await c.run((await run({}, 1_000)).close());
@@ -211,6 +217,7 @@ test('the doctor is critical for a script that cannot start, until it has run wi
   await script(schema);
   await expect(script(z.object({ limit: z.number().max(5) }))).rejects.toMatchObject({ code: 'invalid-value' });
   await script(schema);
+  await script(z.object({ mode: z.string() }));
   expect(await stops()).toMatchObject([{ severity: 'critical' }]);
   await script(z.object({ limit: z.number() }));
   expect(await stops()).toEqual([]);

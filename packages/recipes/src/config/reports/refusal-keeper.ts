@@ -6,7 +6,7 @@ import { Layout, locate, pathIn, textOf } from '../storage/layout.ts';
 import { Secrets } from '../storage/secrets.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import type { SchemaValidator } from '../validation/schema-validator.ts';
-import { areRelated, type Setting } from '../values/setting.ts';
+import { areRelated, type Setting, valueAt, winningSetting } from '../values/setting.ts';
 
 const retryMs = 2_000;
 /** Time for which a failed start waits for the store to take its cause. */
@@ -96,20 +96,26 @@ export class RefusalKeeper {
     await this.#noted;
   }
 
-  /** Same as {@link deleteOver}, but in the background, and until the store answers. */
-  clean(): void {
-    const own = new Set(this.#recorded);
-    this.#send(() => this.deleteOver({ signal: this.#signal }, own));
+  /** Deletes the record of a failed start if this process uses all settings that it names. Another program may just ignore them. */
+  async clearStop(options: RequestOptions): Promise<void> {
+    const { client, names, active } = this.#init;
+    const [record] = (await client.list(stopKeyOf(names), options)).kvs;
+    if (record === undefined || this.#belowBlanks !== '') return;
+    const { value, settings = [] } = active.accepted?.value ?? {};
+    const isUsed = ({ key, path, revision }: RefusedChange): boolean => {
+      const setting = winningSetting(settings, pathIn(path));
+      return setting?.key === key && `${setting.revision}` === revision && valueAt(value, pathIn(path)) !== undefined;
+    };
+    if (!changesIn(record.value).every(isUsed)) return;
+    await client.txn().if(keyOf(record.key).modRevision.equals(record.modRevision)).then(del(record.key)).commit(options);
   }
 
-  /**
-   * Deletes the records that are over. Marks a refusal that only this schema may disprove, so that it revives no retired values.
-   *
-   * @param own - revisions that this process has refused
-   */
-  async deleteOver(options: RequestOptions, own: ReadonlySet<string> = this.#recorded): Promise<void> {
+  /** Deletes the records that are over. Marks a refusal that only this schema may disprove, so that it revives no retired values. */
+  clean(): void {
     const { client, names, active } = this.#init;
+    const options = { signal: this.#signal };
     const { prefixes } = new Layout(names);
+    const own = new Set(this.#recorded);
     const isOverridden = ({ key, path }: RefusedChange): boolean =>
       (active.accepted?.value.settings ?? []).some(
         (one) =>
@@ -125,19 +131,21 @@ export class RefusalKeeper {
       return isRead(change) && !isInStore(change, active.actual) ? rest : change;
     };
     const isOver = (change: RefusedChange): boolean => isRead(change) && !(isInStore(change, active.actual) && isOverridden(change));
-    const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
-    for (const { key, value, modRevision } of kvs) {
-      const changes = changesIn(value);
-      const isDisproved = active.hasLoaded && (key === stopKeyOf(names) ? this.#belowBlanks === '' : active.actual === active.inUse);
-      // Another process may have refused a change that this one has yet to see.
-      const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
-      if (!isSeen) continue;
-      const isValid = isDisproved && changes.every(isOver);
-      const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
-      const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
-      const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
-      if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
-    }
+    this.#send(async () => {
+      const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
+      for (const { key, value, modRevision } of kvs) {
+        const changes = changesIn(value);
+        const isDisproved = active.hasLoaded && (key === stopKeyOf(names) ? this.#belowBlanks === '' : active.actual === active.inUse);
+        // Another process may have refused a change that this one has yet to see.
+        const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
+        if (!isSeen) continue;
+        const isValid = isDisproved && changes.every(isOver);
+        const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
+        const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
+        const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
+        if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
+      }
+    });
   }
 
   #send(request: () => Promise<unknown>): void {

@@ -143,7 +143,7 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
   const knowsAllReaders = whyIncomplete === undefined && (place.names.length >= 2 || proposal.hasNoOtherReaders === true);
   const others = proposal.hasNoOtherReaders === true ? [] : [...reports.values()].flatMap(otherSchemasOf);
   const unowned = others.length === 0 ? unknown : unknownPaths(written, others);
-  const doubtful = unknown.filter(({ path }) => unowned.some((one) => one.path === path));
+  const doubtful = unknown.filter(({ path, meant }) => meant !== undefined || unowned.some((one) => one.path === path));
   const misspelt = doubtful.filter(({ meant }) => schemas.length > 0 && (meant !== undefined || knowsAllReaders));
   const issues = [
     ...misspelt.map(({ path, reason }) => ({ path, reason })),
