@@ -54,7 +54,8 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   /**
    * Path of a `.env` file, or several, with variables for `env` and `expand`. Those of the process override them, and later files
    * override earlier ones. A missing file is skipped. `process.env` is not modified. The format is that of dotenv, and references in
-   * it are not expanded: `config` rejects if a variable that it uses has one, or a `#`, outside of single quotes. Default: none.
+   * it are not expanded: `config` rejects if a variable that it uses has one outside of single quotes, or a `#` outside of quotes.
+   * Default: none.
    */
   readonly envFile?: string | readonly string[] | undefined;
   /**
