@@ -118,6 +118,13 @@ test("a script's open schema does not let a misspelt name pass", async () => {
   await expect(c.run(operations(client).config.set('cart', 'limmit', 5))).rejects.toMatchObject({ code: 'invalid-value' });
 });
 
+test.each([z.object, z.looseObject])("a script's own name passes although it resembles one of a running process", async (object) => {
+  const own = object({ limits: z.record(z.string(), z.number()).optional() });
+  await c.run((await run({ schema: own }, 1_000)).close());
+  await run({}, 6_000);
+  expect(await c.run(operations(client).config.check('cart', 'limits.eu', 5))).toMatchObject({ isValid: true, isChecked: false });
+});
+
 test('scripts do not displace the schema of a full report', async () => {
   await c.run((await run({ report: true }, 1_000)).close());
   await c.run((await run({}, 1_000)).close());

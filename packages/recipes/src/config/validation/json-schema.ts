@@ -60,9 +60,9 @@ export function defaultsFor(node: unknown, value: unknown, path: Path): readonly
 export function unknownName(
   schemas: readonly JsonSchema[],
   path: Path,
-): { readonly name: string; readonly meant: string | undefined } | undefined {
+): { readonly name: string; readonly at: number; readonly meant: string | undefined } | undefined {
   let nodes = schemas.map((schema) => ({ schema, node: schema as unknown }));
-  for (const name of path) {
+  for (const [at, name] of path.entries()) {
     const parts = nodes.flatMap(({ schema, node }) => alternativesOf(node, schema, new Set()).map((part) => ({ schema, part })));
     // Names within a text, a number or a list are a matter of types.
     if (!parts.some(({ part: { type = 'object' } }) => [type].flat().includes('object'))) return undefined;
@@ -73,9 +73,20 @@ export function unknownName(
       const node = valueAt(properties, [name]) ?? (additionalProperties || (isOpen ? {} : undefined));
       return node === undefined ? [] : [{ schema, node }];
     });
-    if (nodes.length === 0) return { name, meant: nearest(name, known) };
+    if (nodes.length === 0) return { name, at, meant: nearest(name, known) };
   }
   return undefined;
+}
+
+/** Returns whether a schema lists each name of a path. It is not enough that it takes any name. */
+export function declares(schema: JsonSchema, path: Path): boolean {
+  let nodes: readonly unknown[] = [schema];
+  for (const name of path)
+    nodes = nodes
+      .flatMap((node) => alternativesOf(node, schema, new Set()))
+      .map((part) => valueAt(part, ['properties', name]))
+      .filter((node) => node !== undefined);
+  return nodes.length > 0;
 }
 
 /** Resolves references within the schema, and unions. A part that cannot be resolved stands for any value. */

@@ -8,7 +8,7 @@ import {
   type SettingIssue,
 } from '../../config/reports/report.ts';
 import { type LayerAddress, namesOf, prefixBelow, type Stored, textOf, withChanges } from '../../config/storage/layout.ts';
-import { type JsonSchema, unknownName } from '../../config/validation/json-schema.ts';
+import { declares, type JsonSchema, unknownName } from '../../config/validation/json-schema.ts';
 import { areRelated, partsOf, type Setting, winningSetting } from '../../config/values/setting.ts';
 import type { Change, ChangeEdit } from '../../core/journal/history.ts';
 import type { Writes } from '../../core/key-store.ts';
@@ -143,7 +143,10 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
   const knowsAllReaders = whyIncomplete === undefined && (place.names.length >= 2 || proposal.hasNoOtherReaders === true);
   const others = proposal.hasNoOtherReaders === true ? [] : [...reports.values()].flatMap(otherSchemasOf);
   const unowned = others.length === 0 ? unknown : unknownPaths(written, others);
-  const doubtful = unknown.filter(({ path, meant }) => meant !== undefined || unowned.some((one) => one.path === path));
+  // An open schema has every name, also a misspelt one.
+  const doubtful = unknown.filter(({ path, names, meant }) =>
+    meant === undefined ? unowned.some((one) => one.path === path) : !others.some((schema) => declares(schema, names)),
+  );
   const misspelt = doubtful.filter(({ meant }) => schemas.length > 0 && (meant !== undefined || knowsAllReaders));
   const issues = [
     ...misspelt.map(({ path, reason }) => ({ path, reason })),
@@ -220,16 +223,22 @@ async function newIssues(
   return distinct(found);
 }
 
-function unknownPaths(
-  written: readonly Setting[],
-  schemas: readonly JsonSchema[],
-): readonly (SettingIssue & { meant: string | undefined })[] {
+interface UnknownPath extends SettingIssue {
+  /** Path up to and including its first unknown name. */
+  readonly names: readonly string[];
+  readonly meant: string | undefined;
+}
+
+function unknownPaths(written: readonly Setting[], schemas: readonly JsonSchema[]): readonly UnknownPath[] {
   return written
     .flatMap(({ path, value }) => partsOf(value, path))
     .flatMap(({ path }) => {
-      const { name, meant } = unknownName(schemas, path) ?? {};
+      const unknown = unknownName(schemas, path);
+      if (unknown === undefined) return [];
+      const { name, at, meant } = unknown;
       const advice = meant === undefined ? '' : `: did you mean ${JSON.stringify(meant)}?`;
-      return name === undefined ? [] : [{ path: textOf(path), reason: `the schema has no name ${JSON.stringify(name)}${advice}`, meant }];
+      const reason = `the schema has no name ${JSON.stringify(name)}${advice}`;
+      return [{ path: textOf(path), reason, names: path.slice(0, at + 1), meant }];
     });
 }
 
