@@ -6,7 +6,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, ConclaveError, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
-import { afterEach, beforeEach, expect, test, vi } from 'vitest';
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { z } from 'zod';
 
 const schema = z.object({
@@ -213,19 +213,35 @@ test.each([false, true])('the doctor is critical while an empty variable meets a
   expect(await stops()).toEqual([]);
 });
 
-test('the doctor is critical for a script that cannot start, until it has run with a corrected schema', async () => {
-  const ops = operations(client);
-  const stops = async () => (await c.run(ops.doctor.check())).findings.filter(({ code }) => code === 'setting-stops-start');
+describe('the doctor and a script that cannot start', () => {
+  const stops = async () => (await c.run(operations(client).doctor.check())).findings.filter(({ code }) => code === 'setting-stops-start');
   const script = async (own: ConfigOptions['schema']): Promise<void> => {
     const process = await c.client();
     await c.run(config(process, 'cart', { schema: own }).finally(() => process.close()));
   };
-  await c.run(ops.config.import('cart', { name: 'cart.json', text: '{ "limit": 50, "mode": "fast" }' }));
-  await script(schema);
-  await expect(script(z.object({ limit: z.number().max(5) }))).rejects.toMatchObject({ code: 'invalid-value' });
-  await script(schema);
-  await script(z.object({ mode: z.string() }));
-  expect(await stops()).toMatchObject([{ severity: 'critical' }]);
-  await script(z.object({ limit: z.number() }));
-  expect(await stops()).toEqual([]);
+  const failWith = async (own: ConfigOptions['schema']): Promise<void> => {
+    await c.run(operations(client).config.import('cart', { name: 'cart.json', text: '{ "limit": 50, "mode": "fast", "region": "eu" }' }));
+    await script(schema);
+    await expect(script(own)).rejects.toMatchObject({ code: 'invalid-value' });
+  };
+
+  test.each([
+    ['corrected', z.object({ limit: z.number() })],
+    ['corrected, and renames the setting', z.object({ limit: z.number() }).transform(({ limit }) => ({ max: limit }))],
+  ])('is critical until it has run with a schema that is %s', async (_, corrected) => {
+    await failWith(z.object({ limit: z.number().max(5) }));
+    await script(schema);
+    await script(z.object({ mode: z.string() }));
+    expect(await stops()).toMatchObject([{ severity: 'critical' }]);
+    await script(corrected);
+    expect(await stops()).toEqual([]);
+  });
+
+  test('is content once one cause is corrected in the store, and the other in the code', async () => {
+    await failWith(z.object({ limit: z.number().max(5), mode: z.literal('slow') }));
+    await c.run(operations(client).config.set('cart', 'mode', 'slow'));
+    expect(await stops()).toMatchObject([{ severity: 'critical' }]);
+    await script(z.object({ limit: z.number(), mode: z.literal('slow') }));
+    expect(await stops()).toEqual([]);
+  });
 });

@@ -5,6 +5,7 @@ import { changesIn, isInStore, type RefusedChange, refusalKeyOf, refusalsPrefixO
 import { Layout, locate, pathIn, textOf } from '../storage/layout.ts';
 import { Secrets } from '../storage/secrets.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
+import { declares, type JsonSchema } from '../validation/json-schema.ts';
 import type { SchemaValidator } from '../validation/schema-validator.ts';
 import { areRelated, type Setting, valueAt, winningSetting } from '../values/setting.ts';
 
@@ -97,16 +98,18 @@ export class RefusalKeeper {
   }
 
   /** Deletes the record of a failed start if this process uses all settings that it names. Another program may just ignore them. */
-  async clearStop(options: RequestOptions): Promise<void> {
+  async clearStop(schema: JsonSchema | null, options: RequestOptions): Promise<void> {
     const { client, names, active } = this.#init;
     const [record] = (await client.list(stopKeyOf(names), options)).kvs;
     if (record === undefined || this.#belowBlanks !== '') return;
     const { value, settings = [] } = active.accepted?.value ?? {};
     const isUsed = ({ key, path, revision }: RefusedChange): boolean => {
       const setting = winningSetting(settings, pathIn(path));
-      return setting?.key === key && `${setting.revision}` === revision && valueAt(value, pathIn(path)) !== undefined;
+      const isRead = valueAt(value, pathIn(path)) !== undefined || (schema !== null && declares(schema, pathIn(path)));
+      return setting?.key === key && `${setting.revision}` === revision && isRead;
     };
-    if (!changesIn(record.value).every(isUsed)) return;
+    const isReplaced = (change: RefusedChange): boolean => BigInt(change.revision) <= this.#revision && !isInStore(change, active.actual);
+    if (!changesIn(record.value).every((change) => isReplaced(change) || isUsed(change))) return;
     await client.txn().if(keyOf(record.key).modRevision.equals(record.modRevision)).then(del(record.key)).commit(options);
   }
 

@@ -352,7 +352,7 @@ export class Reporter {
     await client.put(key, JSON.stringify({ ...processOf(client), ...description }), options);
     await this.#deleteOldVersions(options);
     // A script may have failed to start with its last schema, and ends before it writes a record.
-    await this.refusals.clearStop(options);
+    await this.refusals.clearStop(description.schema, options);
   }
 
   async #markSecrets(options: Cancellable): Promise<void> {
