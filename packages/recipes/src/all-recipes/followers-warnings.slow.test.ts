@@ -211,7 +211,7 @@ test('addresses that no other machine can call are refused, also in update', asy
     'http://0.0.0.0:80/a.sock',
   );
   const right = ['10.0.0.0:80', '[::1]:80', '::1', '[fe80::]:80', 'localhost:80', 'a', 'undefined.example:80', 'unix:///a', 'http://a/b:0'];
-  right.push('ipc:///a', '/run/a.sock', '/run/a/socket', 'dns:///cart:80', 'xds:///cart');
+  right.push('ipc:///a', '/run/a.sock', '/run/a/socket', 'dns:///cart:80', 'xds:///cart', 'ws+unix:///a', 'unixs:///a');
   await c.run(async () => {
     const session = await client.session();
     for (const address of wrong) await expect(register(client, 'cart', { address, session })).rejects.toMatchObject(refusal);

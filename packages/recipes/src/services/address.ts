@@ -22,7 +22,7 @@ export function assertReachable(address: string): void {
 
 /** Returns why no other machine can call an address, or undefined. */
 export function unreachableBecause(address: string): string | undefined {
-  if (/^(?:unix|ipc):|^\.{0,2}\/.*[./]sock(?:et)?$/.test(address)) return undefined;
+  if (/^(?:[a-z]+\+)?(?:unixs?|ipc):|^\.{0,2}\/.*[./]sock(?:et)?$/.test(address)) return undefined;
   // A target of gRPC has its host in the path.
   const { host, port } = hostAndPortOf(address.replace(/^(?:dns|xds):\/\/\//, ''));
   const isMissing = (part: string | undefined): boolean => /^(?:undefined|null|NaN|\[object \w+\]|\$.*)$/.test(part ?? '');
