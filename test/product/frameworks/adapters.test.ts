@@ -241,7 +241,7 @@ describe('NestJS', () => {
     expect(logged).toEqual([]);
     const useFactory = (): Job => new Job();
     const tenants = await create(['a', 'b'].map((provide) => ({ provide, useFactory })));
-    await expect(tenants.init()).rejects.toThrow('both declare the job "sync"');
+    await expect(tenants.init()).rejects.toThrow('Job has two instances');
   });
 
   test('refuses one class under two tokens in two modules, which may give it other dependencies', async () => {
@@ -253,7 +253,7 @@ describe('NestJS', () => {
     const module = await Test.createTestingModule({ imports: [ConclaveModule.forRoot(base), ...regions] }).compile();
     const app = module.createNestApplication();
     onTestFinished(() => app.close().catch(() => undefined));
-    await expect(app.init()).rejects.toThrow('both declare the job "sync"');
+    await expect(app.init()).rejects.toThrow(/Job has two instances.*useExisting/);
   });
 
   test('gives the health check of a leader its instance, and ends the leadership when it fails', async () => {

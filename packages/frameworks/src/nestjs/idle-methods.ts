@@ -49,6 +49,10 @@ export function checkMethods(modules: ModulesContainer, log: Logger): ReadonlySe
         if (owner.instance !== instance) copies.add(instance);
         continue;
       }
+      if (owner.duty === duty && owner.instance.constructor === instance.constructor)
+        throw invalidArgument(
+          `${instance.constructor.name} has two instances, and only one of them would run ${duty.subject}: provide the class once, and give it further tokens with useExisting`,
+        );
       const both = [owner, { duty, instance }].map((one) => `${one.instance.constructor.name}.${String(one.duty.key)}`).join(' and ');
       throw invalidArgument(`${both} both declare ${duty.subject}, so only one of them would run: give each a decorator with its own name`);
     }
