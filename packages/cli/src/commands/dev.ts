@@ -173,7 +173,7 @@ function nextSteps(
     shop === undefined
       ? step('Take a lock, and find it on the screen Locks', `${conclave} lock my-first-lock -- sleep 60`)
       : [
-          step('Find the deadlock that the shop has on purpose', `${conclave} doctor`),
+          step('Find the deadlock that the shop has on purpose, which shows after 10 s', `${conclave} doctor`),
           step(
             'Kill the instance cart-1, which comes back by itself',
             `kill -9 ${shop.processes().find(({ name }) => name === 'cart-1')?.pid}`,

@@ -7,8 +7,8 @@ export interface DeadlockStep {
   readonly holder: Contender;
 }
 
-/** Time after which a process that waits for its own lock is reported. Two of its requests often want the same lock for a moment. */
-const selfWaitMs = 10_000;
+/** Time after which a wait counts. Independent requests of healthy processes often form a circle for a moment. */
+const longWaitMs = 10_000;
 const deadlocksMax = 100;
 
 /** Returns circles of processes and owners that wait for each other. Contenders without a process count as one if they share a lease. */
@@ -23,13 +23,13 @@ export function deadlocksIn(queues: readonly Queue[], now: number): DeadlockStep
     // Many readers of one process count once.
     const holders = new Map((outer === undefined ? own : [outer]).map((holder) => [partyOf(holder), holder]));
     for (const waiter of contenders.slice(own.length)) {
+      if (waiter.askedAt !== null && now - Date.parse(waiter.askedAt) < longWaitMs) continue;
       // A call with an owner holds up both that owner and its process.
       for (const from of new Set([partyOf(waiter), processOf(waiter)])) {
         const steps = waits.get(from) ?? new Map<string, DeadlockStep>();
         for (const [to, holder] of holders) {
           // The calls of one owner share its lock.
           if (waiter.owner !== undefined && waiter.owner === holder.owner) continue;
-          if (from === to && waiter.askedAt !== null && now - Date.parse(waiter.askedAt) < selfWaitMs) continue;
           if (!steps.has(to)) waits.set(from, steps.set(to, { lock: name, waiter, holder }));
         }
       }

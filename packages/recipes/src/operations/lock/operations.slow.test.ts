@@ -153,27 +153,6 @@ onEveryTarget('operations on locks and elections', (target) => {
     await eventually('no lock', () => now?.locks.length === 0);
     feed.unsubscribe();
   });
-
-  it('finds a possible deadlock between a process and a session of Go', async () => {
-    const cart = await join('cart');
-    await using lease = await target.namespace.lease.grant({ ttlSeconds: 60 });
-    await using _held = await lock(cart, 'a');
-    await likeGo('b', lease);
-    const stop = new AbortController();
-    const waiting = lock(cart, 'b', { signal: stop.signal }).catch(() => undefined);
-    await queued('b', 2);
-    const ops = operations(target.namespace);
-    expect((await ops.locks.list()).deadlocks).toEqual([]);
-    await likeGo('a', lease);
-    expect((await ops.locks.list()).deadlocks).toMatchObject([
-      [
-        { lock: 'a', waiter: { process: null }, holder: { process: named('cart') } },
-        { lock: 'b', waiter: { process: named('cart') }, holder: { process: null } },
-      ],
-    ]);
-    stop.abort();
-    await waiting;
-  });
 });
 
 onEveryTarget('operations on locks with few permissions', (target) => {
@@ -258,6 +237,41 @@ describe('in virtual time', () => {
     expect(feed.seen.at(-1)).toMatchObject({ locks: [{ waiters: [{}] }], deadlocks: [] });
     await c.advance(4_000);
     expect(feed.seen.at(-1)?.deadlocks).toMatchObject([[{ lock: 'a' }]]);
+  });
+
+  test('finds a possible deadlock between a process and a session of Go', async () => {
+    await using c = await cluster();
+    const cart = await c.client({ identity: named('cart') });
+    const lease = await c.run(cart.lease.grant({ ttlSeconds: 60 }));
+    const likeGo = (name: string): Promise<unknown> => c.run(cart.put(`${name}/${lease.id.toString(16)}`, '', { lease }));
+    const deadlocks = async () => (await c.run(operations(cart).locks.list())).deadlocks;
+    await c.run(lock(cart, 'a'));
+    await likeGo('b');
+    lock(cart, 'b').catch(() => undefined);
+    await c.advance(11_000);
+    expect(await deadlocks()).toEqual([]);
+    await likeGo('a');
+    expect(await deadlocks()).toMatchObject([
+      [
+        { lock: 'a', waiter: { process: null }, holder: { process: named('cart') } },
+        { lock: 'b', waiter: { process: named('cart') }, holder: { process: null } },
+      ],
+    ]);
+  });
+
+  test('processes whose independent requests wait for each other are a possible deadlock only after 10 s', async () => {
+    await using c = await cluster();
+    const [cart, billing] = [await c.client({ identity: named('cart') }), await c.client({ identity: named('billing') })];
+    const feed = follow(cart);
+    const findings = async () => (await c.run(operations(cart).doctor.check())).findings;
+    await c.run(Promise.all([lock(cart, 'a'), lock(billing, 'b')]));
+    for (const waiting of [lock(cart, 'b'), lock(billing, 'a')]) waiting.catch(() => undefined);
+    await c.advance(9_000);
+    expect(feed.seen.at(-1)).toMatchObject({ locks: [{ waiters: [{}] }, { waiters: [{}] }], deadlocks: [] });
+    expect(await findings()).toEqual([]);
+    await c.advance(4_000);
+    expect(feed.seen.at(-1)?.deadlocks).toMatchObject([[{}, {}]]);
+    expect(await findings()).toMatchObject([{ code: 'possible-deadlock', severity: 'critical' }]);
   });
 
   test('a lock with a session waits until the session has a lease', async () => {

@@ -38,7 +38,7 @@ export interface LockList extends Listing {
   readonly locks: readonly LockInfo[];
   /**
    * Up to 100 circles of processes or owners that wait for each other. They are only possible deadlocks, because two requests of a process
-   * may be independent. A process that waits for its own lock is listed after 10 s.
+   * may be independent. A circle is listed once each of its waits has lasted 10 s.
    */
   readonly deadlocks: readonly (readonly DeadlockStep[])[];
 }

@@ -89,7 +89,7 @@ test('the doctor and the applications see no process and no fault in an owner, b
   expect(JSON.stringify(await c.run(ops.doctor.check()))).toMatch(/the owner ada holds it until \d{4}-/);
   expect((await c.run(ops.apps.list())).apps.map(({ name }) => name)).toEqual(['cart']);
   lock(client, 'b', ada).catch(() => undefined);
-  await c.advance(1_000);
+  await c.advance(11_000);
   expect(await faults()).toMatchObject([{ code: 'possible-deadlock' }]);
 });
 
