@@ -10,7 +10,7 @@ export async function run(command: string, args: readonly string[], { cwd }: { r
   let isLate = false;
   const timer = setTimeout(() => {
     isLate = true;
-    void program.end();
+    program.abandon();
   }, deadlineSeconds * 1000);
   const code = await program.exited;
   clearTimeout(timer);
@@ -64,6 +64,12 @@ export class Program {
   /** Sends SIGTERM, as a service manager would. */
   terminate(): void {
     this.#child.kill('SIGTERM');
+  }
+
+  /** Kills the process, and closes its pipes. A hung child of a shell would keep them open, and so `exited` pending. */
+  abandon(): void {
+    this.#child.kill('SIGKILL');
+    for (const stream of [this.#child.stdout, this.#child.stderr]) stream?.destroy();
   }
 
   async end(): Promise<void> {
