@@ -1,11 +1,11 @@
 module conclave/bench
 
-go 1.26.8
+go 1.27.5
 
 require (
 	go.etcd.io/etcd/client/v3 v3.7.5
 	go.etcd.io/etcd/server/v3 v3.7.5
-	go.uber.org/zap v1.27.1
+	go.uber.org/zap v1.28.0
 	golang.org/x/sync v0.25.0
 )
 
