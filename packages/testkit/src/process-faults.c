@@ -30,11 +30,11 @@
 static const char *rules;
 static uint64_t *hits;
 
-__attribute__((constructor)) static void map_rules(void) {
+[[gnu::constructor]] static void map_rules() {
   const char *path = getenv("CONCLAVE_FAULTS");
-  int fd = path == NULL ? -1 : open(path, O_RDWR | O_CLOEXEC);
+  int fd = path == nullptr ? -1 : open(path, O_RDWR | O_CLOEXEC);
   if (fd < 0) return;
-  char *page = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+  char *page = mmap(nullptr, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
   close(fd);
   if (page == MAP_FAILED) abort();
   hits = (uint64_t *)(page + 4088);
@@ -42,52 +42,52 @@ __attribute__((constructor)) static void map_rules(void) {
 }
 
 /* Finds the rule for this operation, and sets its action and number. Must stay cheap for files without a rule. */
-static int find_rule(const char *operation, int fd, char *action, long *number) {
-  if (rules == NULL || rules[0] == 0) return 0;
+static bool find_rule(const char *operation, int fd, char *action, long *number) {
+  if (rules == nullptr || rules[0] == 0) return false;
   char path[1024] = "";
   const char *line = rules;
-  for (const char *end; line < rules + 4000 && (end = memchr(line, '\n', 4000 - (line - rules))) != NULL; line = end + 1) {
+  for (const char *end; line < rules + 4000 && (end = memchr(line, '\n', 4000 - (line - rules))) != nullptr; line = end + 1) {
     char op[16], part[512];
     *number = 0;
     if (sscanf(line, "%15s %511s %15s %ld", op, part, action, number) < 3 || strcmp(op, operation) != 0) continue;
-    if (fd < 0) return 1;
+    if (fd < 0) return true;
     if (path[0] == 0) {
       char link[64];
       snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
       ssize_t length = readlink(link, path, sizeof path - 1);
-      if (length < 0) return 0;
+      if (length < 0) return false;
       path[length] = 0;
     }
-    if (strstr(path, part) != NULL) return 1;
+    if (strstr(path, part) != nullptr) return true;
   }
-  return 0;
+  return false;
 }
 
 /* Applies the rule for this operation, if any. Returns true if the call must end with `*result`. */
-static int is_faulty(const char *operation, int fd, ssize_t *result) {
+static bool is_faulty(const char *operation, int fd, ssize_t *result) {
   char action[16];
   long number;
   int saved = errno;
   if (!find_rule(operation, fd, action, &number)) {
     errno = saved;
-    return 0;
+    return false;
   }
   __atomic_add_fetch(hits, 1, __ATOMIC_SEQ_CST);
   errno = saved;
   if (strcmp(action, "delay") == 0) {
     struct timespec wait = {number / 1000, number % 1000 * 1000000};
-    nanosleep(&wait, NULL);
-    return 0;
+    nanosleep(&wait, nullptr);
+    return false;
   }
   if (strcmp(action, "hang") == 0) {
     struct timespec wait = {0, 10000000};
-    while (find_rule(operation, fd, action, &number) && strcmp(action, "hang") == 0) nanosleep(&wait, NULL);
+    while (find_rule(operation, fd, action, &number) && strcmp(action, "hang") == 0) nanosleep(&wait, nullptr);
     errno = saved;
-    return 0;
+    return false;
   }
   *result = strcmp(action, "skip") == 0 ? 0 : -1;
   if (*result < 0) errno = (int)number;
-  return 1;
+  return true;
 }
 
 #define WRAP(operation, fd, result_type, name, parameters, arguments) \
@@ -95,7 +95,7 @@ static int is_faulty(const char *operation, int fd, ssize_t *result) {
     static result_type(*next) parameters; \
     ssize_t result; \
     if (is_faulty(operation, fd, &result)) return (result_type)result; \
-    if (next == NULL) *(void **)&next = dlsym(RTLD_NEXT, #name); \
+    if (next == nullptr) *(void **)&next = dlsym(RTLD_NEXT, #name); \
     return next arguments; \
   }
 
@@ -128,14 +128,13 @@ static void shift(struct timespec *now) {
 /* Shifts only the wall clock. Monotonic clocks stay correct. */
 int clock_gettime(clockid_t clock, struct timespec *now) {
   static int (*next)(clockid_t, struct timespec *);
-  if (next == NULL) *(void **)&next = dlsym(RTLD_NEXT, "clock_gettime");
-  int result = next == NULL ? (int)syscall(SYS_clock_gettime, clock, now) : next(clock, now);
+  if (next == nullptr) *(void **)&next = dlsym(RTLD_NEXT, "clock_gettime");
+  int result = next == nullptr ? (int)syscall(SYS_clock_gettime, clock, now) : next(clock, now);
   if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) shift(now);
   return result;
 }
 
-int gettimeofday(struct timeval *restrict now, void *restrict zone) {
-  (void)zone;
+int gettimeofday(struct timeval *restrict now, [[maybe_unused]] void *restrict zone) {
   struct timespec precise;
   int result = clock_gettime(CLOCK_REALTIME, &precise);
   now->tv_sec = precise.tv_sec;
@@ -146,6 +145,6 @@ int gettimeofday(struct timeval *restrict now, void *restrict zone) {
 time_t time(time_t *out) {
   struct timespec now;
   clock_gettime(CLOCK_REALTIME, &now);
-  if (out != NULL) *out = now.tv_sec;
+  if (out != nullptr) *out = now.tv_sec;
   return now.tv_sec;
 }

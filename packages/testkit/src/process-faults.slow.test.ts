@@ -5,7 +5,7 @@ import { type ProcessFault, ProcessFaults } from './process-faults.ts';
 import { ScratchDir } from './scratch-dir.ts';
 import { systemHas } from './system-has.ts';
 
-const hasCompiler = systemHas('linux') && spawnSync('gcc', ['--version']).status === 0;
+const hasCompiler = systemHas('linux') && spawnSync('gcc', ['-std=c23', '-E', '-']).status === 0;
 
 /** Writes and flushes `good` and `bad` in this thread and another one, and prints the results and the offset of the clock. */
 const program = `

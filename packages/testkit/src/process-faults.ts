@@ -29,7 +29,7 @@ let library: { readonly dir: ScratchDir; readonly path: string } | undefined;
 
 /**
  * Injects disk and clock faults into a process by preloading a library. Works for programs that call the C library, such
- * as Node and its addons, but not for Go programs, which call the kernel directly. Requires gcc and Linux.
+ * as Node and its addons, but not for Go programs, which call the kernel directly. Requires Linux, and GCC 14 or later.
  *
  * @example
  * const faults = new ProcessFaults();
@@ -89,9 +89,9 @@ function compile(): NonNullable<typeof library> {
   // This path works from both `src` and `dist`.
   const source = fileURLToPath(new URL('../src/process-faults.c', import.meta.url));
   try {
-    execFileSync('gcc', ['-O2', '-Wall', '-Werror', '-shared', '-fPIC', '-o', path, source, '-ldl']);
+    execFileSync('gcc', ['-std=c23', '-O2', '-Wall', '-Werror', '-shared', '-fPIC', '-o', path, source, '-ldl']);
   } catch (error) {
-    throw new Error('cannot compile the fault injection library: gcc and the C library headers are required', {
+    throw new Error('cannot compile the fault injection library: GCC 14 or later and the C library headers are required', {
       cause: error,
     });
   }
