@@ -55,7 +55,7 @@ async function compile(schema: JsonSchema): Promise<Check> {
   const drafts: Record<string, SchemaDraft> = { 'draft-04': '4', 'draft-06': '7', 'draft-07': '7', '2019-09': '2019-09' };
   const draft = Object.entries(drafts).find(([name]) => String(schema['$schema']).includes(name))?.[1] ?? '2020-12';
   const applied = rewritten(schema, [], lenient) as JsonSchema;
-  const validator = new Validator(applied, draft, false);
+  const validator = new Validator(applied, { defaultDraft: draft, shortCircuit: false });
   return (value) => {
     sandbox ??= { script: new Script('work()'), context: createContext({}) };
     sandbox.context.work = () => validator.validate(value).errors.map((error) => withPattern(error, applied));
@@ -89,7 +89,8 @@ function namesIn(pointer: string): string[] {
 function lenient(given: JsonSchema): JsonSchema {
   // Libraries differ in how they round a quotient, and in what they take for a date or an address.
   const { format, pattern, multipleOf } = given;
-  const part = { ...given, multipleOf: Number.isInteger(multipleOf) ? multipleOf : undefined, formatName: format };
+  // It also refuses draft 6, and parts that name another draft than the root.
+  const part = { ...given, $schema: undefined, multipleOf: Number.isInteger(multipleOf) ? multipleOf : undefined, formatName: format };
   if (typeof pattern !== 'string')
     return { ...part, format: undefined, pattern: format === 'uri' ? '^\\s*[a-zA-Z][a-zA-Z0-9+.-]*:' : undefined };
   try {
@@ -125,14 +126,9 @@ function issuesOf(errors: readonly OutputUnit[], value: unknown): readonly Issue
     const path = namesIn(instanceLocation);
     if (keyword === 'anyOf' || keyword === 'oneOf') {
       const branches = new Map<string, OutputUnit[]>();
-      for (
-        let next = errors[at + 1];
-        next?.keywordLocation.startsWith(`${keywordLocation}/`) || (next?.keyword === 'false' && branches.size > 0);
-        next = errors[++at + 1]
-      ) {
-        const nth =
-          next.keyword === 'false' ? [...branches.keys()].at(-1) : next.keywordLocation.slice(keywordLocation.length + 1).split('/')[0];
-        branches.set(nth ?? '', [...(branches.get(nth ?? '') ?? []), next]);
+      for (let next = errors[at + 1]; next?.keywordLocation.startsWith(`${keywordLocation}/`); next = errors[++at + 1]) {
+        const [nth = ''] = next.keywordLocation.slice(keywordLocation.length + 1).split('/');
+        branches.set(nth, [...(branches.get(nth) ?? []), next]);
       }
       issues.push(
         ...ofUnion(
