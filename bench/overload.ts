@@ -83,7 +83,7 @@ async function measure(kind: 'conclave' | 'etcd', version: EtcdLine): Promise<Ro
 
 /** Lets the members run for a twentieth of the time, as a CPU limit of a container does. */
 async function starve({ members }: ProcessCluster): Promise<void> {
-  for (const end = performance.now() + starvedMs; performance.now() < end; ) {
+  for (const end = performance.now() + starvedMs; performance.now() < end;) {
     for (const { pid } of members) process.kill(pid, 'SIGSTOP');
     await sleep(190);
     for (const { pid } of members) process.kill(pid, 'SIGCONT');

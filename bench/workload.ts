@@ -80,7 +80,7 @@ async function drive(run: (worker: number) => Promise<unknown>, inFlight: number
   const startedAt = performance.now();
   const endAt = startedAt + ms;
   const worker = async (at: number): Promise<void> => {
-    for (let sentAt = performance.now(); sentAt < endAt; ) {
+    for (let sentAt = performance.now(); sentAt < endAt;) {
       await run(at);
       const now = performance.now();
       latencies.push(now - sentAt);

@@ -42,7 +42,7 @@ async function missed(name: ClientName, address: string, direct: Client): Promis
   await direct.compact((await direct.put('missed', '')).revision);
   await proxy.accept();
   const wrong = (): number => keys.filter((key) => mirror.contents().get(key) !== expected.get(key)).length;
-  for (const until = performance.now() + 15_000; wrong() > 0 && performance.now() < until; ) await pause(20);
+  for (const until = performance.now() + 15_000; wrong() > 0 && performance.now() < until;) await pause(20);
   const seen = { wrong: wrong(), notices: mirror.notices };
   await mirror.stop();
   return seen;

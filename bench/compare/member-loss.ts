@@ -101,8 +101,7 @@ async function during(name: ClientName, fault: Fault, cluster: ProcessCluster, m
     await pause(50);
   }
   const all = [...acknowledgedAt.keys()];
-  for (const until = performance.now() + 20_000; performance.now() < until && !all.every((value) => arrivedAt.has(value)); )
-    await pause(20);
+  for (const until = performance.now() + 20_000; performance.now() < until && !all.every((value) => arrivedAt.has(value));) await pause(20);
   isOver = true;
   await mend(fault, cluster, member);
   await Promise.all(reading);

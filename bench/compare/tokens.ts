@@ -62,7 +62,7 @@ async function watchAndHold(name: ClientName, version: EtcdLine): Promise<Seen> 
   }
   isOver = true;
   await writing;
-  for (const until = performance.now() + 10_000; got.size < written.length && performance.now() < until; ) await pause(20);
+  for (const until = performance.now() + 10_000; got.size < written.length && performance.now() < until;) await pause(20);
   await watching.stop();
   return {
     lost: written.filter((revision) => !got.has(revision)).length,

@@ -20,7 +20,7 @@ async function replay(): Promise<unknown> {
   const startedAt = performance.now();
   const cpu = process.cpuUsage();
   const watching = await client.watch(prefix, Number(first), () => (events += 1));
-  for (const until = startedAt + 20_000; events < Number(count) && performance.now() < until && watching.failure === undefined; )
+  for (const until = startedAt + 20_000; events < Number(count) && performance.now() < until && watching.failure === undefined;)
     await pause(1);
   const seconds = (performance.now() - startedAt) / 1000;
   const { user, system } = process.cpuUsage(cpu);
@@ -108,7 +108,7 @@ async function decode(): Promise<unknown> {
   const once = name === 'ours' ? () => RangeResponse.decode(bytes).kvs.length : await etcd3Decoder(bytes);
   const during = (time: number): number => {
     let kvs = 0;
-    for (const until = performance.now() + time; performance.now() < until; ) kvs += once();
+    for (const until = performance.now() + time; performance.now() < until;) kvs += once();
     return kvs;
   };
   during(Number(ms) / 3);

@@ -175,7 +175,7 @@ export class Store implements AsyncDisposable {
   /** Waits until the members have done their deferred work, so that it cannot count for another subject. */
   async settle(): Promise<void> {
     await sleep(Math.max(0, this.#lastWriteAt + this.subject.idleMs - quietMs - performance.now()));
-    for (const endAt = performance.now() + settleMsMax; performance.now() < endAt; ) {
+    for (const endAt = performance.now() + settleMsMax; performance.now() < endAt;) {
       const before = this.#cpuUs();
       await Promise.race([sleep(quietMs), this.#failure]);
       if (this.#cpuUs() - before <= quietCpuUs * this.#members.length) return void writtenTo(this.#dir);

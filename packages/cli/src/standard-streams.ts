@@ -55,7 +55,7 @@ function isPipe(stats: BigIntStats): boolean {
 
 function writeToFile(fd: number, bytes: Buffer): Error | undefined {
   try {
-    for (let at = 0; at < bytes.length; ) at += writeSync(fd, bytes, at);
+    for (let at = 0; at < bytes.length;) at += writeSync(fd, bytes, at);
     return undefined;
   } catch (error) {
     return error as Error;

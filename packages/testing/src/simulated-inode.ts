@@ -21,7 +21,7 @@ class Image {
   write(offset: number, bytes: Uint8Array): void {
     const end = offset + bytes.length;
     const areZero = bytes.buffer === zeroes.buffer;
-    for (let at = offset; at < end; ) {
+    for (let at = offset; at < end;) {
       const block = Math.floor(at / blockBytes);
       const from = at - block * blockBytes;
       const length = Math.min(blockBytes - from, end - at);
@@ -167,7 +167,7 @@ const sectorOf = ({ offset }: Write): number => Math.floor(offset / sectorBytes)
 
 function piecesOf({ offset, bytes }: Write): Write[] {
   const pieces: Write[] = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const length = Math.min(bytes.length - at, sectorBytes - ((offset + at) % sectorBytes));
     pieces.push({ offset: offset + at, bytes: bytes.subarray(at, at + length) });
     at += length;

@@ -45,7 +45,7 @@ export async function runTrial(setup: Setup, plan: Plan, endsWithSalvage = false
 /** Reads the database at a moment without a commit. */
 export async function imageOf(subject: Subject, dataDir: string): Promise<Image> {
   const path = join(dataDir, subject.database);
-  for (let before = readFileSync(path); ; ) {
+  for (let before = readFileSync(path); ;) {
     await pause(10);
     const file = readFileSync(path);
     if (file.equals(before)) return { file, pages: subject.pagesOf(file) };

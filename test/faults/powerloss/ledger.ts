@@ -126,7 +126,7 @@ export class Ledger {
   }
 
   async #loop(writer: Writer, first: number, clients: readonly RawClient[]): Promise<void> {
-    for (let turn = first, failures = 0; !this.#isStopping; ) {
+    for (let turn = first, failures = 0; !this.#isStopping;) {
       const client = clients[turn % clients.length] as RawClient;
       const n = (this.#acknowledged[first] ?? 0) + 1;
       this.#begun[first] = n;

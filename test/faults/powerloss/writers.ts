@@ -50,7 +50,7 @@ const answerWithinMs = 30_000;
  * disk.
  */
 export async function answered<O>(ask: () => Promise<Answer<O>>): Promise<Answer<O>> {
-  for (const until = performance.now() + answerWithinMs; ; ) {
+  for (const until = performance.now() + answerWithinMs; ;) {
     const answer = await ask();
     const isOpen = answer.code === StatusCode.UNAVAILABLE || answer.code === StatusCode.DEADLINE_EXCEEDED;
     if (!isOpen || performance.now() > until) return answer;

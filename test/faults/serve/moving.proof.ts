@@ -18,7 +18,7 @@ async function anonymousCodes(machines: readonly ServeMachine[], work: () => Pro
   let isOver = false;
   const read = async (address: string, tls: ServeMachine['root']['tls'] | undefined): Promise<void> => {
     const transport = grpcTransport({ runtime: systemRuntime(), tls });
-    for (let isLast = false; !isLast; ) {
+    for (let isLast = false; !isLast;) {
       isLast = isOver;
       const connection = transport(address);
       codes.add((await new RawClient(connection).unary(KV.methods.range, { key: Buffer.from('shop/a'), serializable: true })).code);

@@ -64,7 +64,7 @@ async function flood({ say, reads, atOnce = 20 }: (typeof floods)[string]): Prom
       peer.socket.removeAllListeners('data');
       if (reads) peer.socket.resume();
       else peer.socket.pause();
-      for (let id = 1; !peer.isClosed && runtime.monotonic() < end; ) {
+      for (let id = 1; !peer.isClosed && runtime.monotonic() < end;) {
         const pieces: Buffer[] = [];
         for (let frames = 0; frames < atOnce; frames++, id += 2) pieces.push(say(id));
         if (peer.socket.writableLength < 1 << 20) peer.send(...pieces);

@@ -142,7 +142,7 @@ class Worker implements Activity {
     while (!signal.aborted) {
       const group = await shards(client, 'tenants', this.items, options, (shard) => this.#work(shard));
       this.group = group;
-      for (let isStaying = true; isStaying && !signal.aborted; ) {
+      for (let isStaying = true; isStaying && !signal.aborted;) {
         await this.#sleep(Math.min(5_000, exponential(random, 2_000)));
         if (this.#check.isCalm) continue;
         isStaying = random.chance(0.6);

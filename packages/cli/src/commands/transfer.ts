@@ -155,7 +155,7 @@ async function openInput(file: string, cli: Context): Promise<FileHandle> {
 }
 
 async function* chunksOf(handle: FileHandle, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-  for (let position = 0; ; ) {
+  for (let position = 0; ;) {
     if (signal.aborted) throw new DOMException('interrupted', 'AbortError');
     const { buffer, bytesRead } = await handle.read({ buffer: Buffer.allocUnsafe(chunkCharacters), position });
     if (bytesRead === 0) return;

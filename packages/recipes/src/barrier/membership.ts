@@ -205,7 +205,7 @@ export class Membership {
     const arrival = this.#revision;
     const { signal } = this.#place;
     if (this.#passed >= arrival) return false;
-    for (let passedAt = this.#passedAt; ; ) {
+    for (let passedAt = this.#passedAt; ;) {
       const withdrawing = this.#client
         .txn()
         .if(key(this.#own).modRevision.equals(arrival), key(this.#keys.passed).modRevision.equals(passedAt))

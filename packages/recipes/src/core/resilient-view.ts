@@ -195,7 +195,7 @@ export class ResilientView {
 
   async #reopen(error: unknown): Promise<void> {
     const { client, subject, onFailure } = this.#init;
-    for (let err = error; !this.signal.aborted; ) {
+    for (let err = error; !this.signal.aborted;) {
       if (isConclaveError(err, 'client-closed')) return this.#end();
       if (onFailure !== undefined) return onFailure(err);
       this.#lastError = err;

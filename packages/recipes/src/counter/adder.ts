@@ -57,7 +57,7 @@ class Adder {
 
   async run(onIdle: () => void): Promise<void> {
     const { runtime } = this.#client;
-    for (let conflicts = 0; this.waiting.size > 0; ) {
+    for (let conflicts = 0; this.waiting.size > 0;) {
       conflicts = (await this.#attempt()) ? 0 : conflicts + 1;
       if (conflicts > 0) await afterConflict(runtime, conflicts);
     }

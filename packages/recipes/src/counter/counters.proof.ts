@@ -156,7 +156,7 @@ test('a latch names participants that are killed or paused, and opens when both 
   fleet.signal(killed, 'SIGKILL');
   fleet.signal(paused, 'SIGSTOP');
   // The losses are reported by one or two waits, depending on when the leases expire.
-  for (let told = ''; ![killed, paused].every((by) => told.includes(`"p${by}"`)); ) {
+  for (let told = ''; ![killed, paused].every((by) => told.includes(`"p${by}"`));) {
     const error = await loaded.wait({ timeoutMs: 120_000 }).catch((reason: unknown) => reason);
     expect(error).toMatchObject({ code: 'participant-lost' });
     told += String(error);

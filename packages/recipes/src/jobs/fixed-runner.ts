@@ -61,7 +61,7 @@ export class FixedRunner implements Runner {
     };
     this.#working = this.#working.then(() =>
       underFixedLock(job.name, ++this.#revision, async (held) => {
-        for (let run: JobRun | undefined; !job.lifetime.isClosing && (run === undefined || run.result === 'retrying'); )
+        for (let run: JobRun | undefined; !job.lifetime.isClosing && (run === undefined || run.result === 'retrying');)
           run = note(await job.attempt(held, note(job.begun(held, plan, run))));
       }),
     );

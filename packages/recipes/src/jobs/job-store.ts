@@ -165,7 +165,7 @@ export class JobStore {
     // `begin` has already moved the other runs to keys of their own. A run that is given up had no call of `begin`.
     const job = write.run.result === 'given-up' ? write.job : { ...write.job, withoutKey: [] };
     const name = this.#keyOf(write.run);
-    for (let expected = write.begunAt ?? job.kvs.get(name)?.modRevision ?? 0n; ; ) {
+    for (let expected = write.begunAt ?? job.kvs.get(name)?.modRevision ?? 0n; ;) {
       const conditions = [key(name).modRevision.equals(expected)];
       const { isWritten, revision } = await this.#write({ ...write, job }, { conditions, more: [] }, options);
       if (isWritten) return;

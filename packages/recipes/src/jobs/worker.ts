@@ -46,7 +46,7 @@ export class Worker {
     const whileHeld = <T>(call: (options: RequestOptions) => Promise<T>): Promise<T> => retryWhileHeld(job.client, held, call);
     /** Attempt after which this process has already waited. The stored `retryAt` cannot tell, because clocks may differ. */
     let waitedAfter: string | undefined;
-    for (let hasMore = true; hasMore && !job.lifetime.isClosing; ) {
+    for (let hasMore = true; hasMore && !job.lifetime.isClosing;) {
       const retryWait = new AbortController();
       this.#retryWait = retryWait;
       const stored = await whileHeld((options) => store.readFully(options));

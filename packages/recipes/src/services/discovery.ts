@@ -222,7 +222,7 @@ export class Discovery implements AsyncDisposable {
     const { key, select, signal = neverAborted } = options;
     signal.throwIfAborted();
     const tried = new Set<string>();
-    for (let backend = this.#pick(options, unfit); ; ) {
+    for (let backend = this.#pick(options, unfit); ;) {
       const { instance } = backend;
       const redirects = redirectCount();
       try {

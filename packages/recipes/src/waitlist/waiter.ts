@@ -117,7 +117,7 @@ export async function writeTo(waiter: Waiter, operation: PutOperation | DeleteOp
  */
 export async function replaceValue(waiter: Waiter, value: Value, known: bigint): Promise<bigint | undefined> {
   const { client, key: own, lease } = waiter;
-  for (let expected = known; ; ) {
+  for (let expected = known; ;) {
     const result = await client
       .txn()
       .if(guardOf(waiter), key(own).modRevision.equals(expected))

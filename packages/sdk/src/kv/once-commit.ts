@@ -52,7 +52,7 @@ export class OnceCommit {
   async #untilAnswered(): Promise<TxnResponse> {
     const { engine, markers } = this.#source;
     const backoff = new Backoff(engine.runtime);
-    for (let hasNewLease = false; ; ) {
+    for (let hasNewLease = false; ;) {
       try {
         return await this.#attempt();
       } catch (error) {

@@ -71,7 +71,7 @@ export class RangeReading {
    * messages.
    */
   async *parts(): AsyncGenerator<readonly WireKeyValue[], undefined> {
-    for (let size = this.#options.pageSize ?? firstPageSize; ; ) {
+    for (let size = this.#options.pageSize ?? firstPageSize; ;) {
       // Each round begins with a plain read, which sets the revision, finds a server and reports errors. If a stream breaks, it
       // is enough to start another round.
       const page = await this.#page(size);

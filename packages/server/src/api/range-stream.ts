@@ -132,7 +132,7 @@ class RangeStreaming implements MemoryHolder {
   async #send(parts: Parts, revision: number, isBudgeted: boolean): Promise<void> {
     const { limits, budget } = this.#member;
     try {
-      for (let maxKvs = firstChunkKvs; this.#stream.isOpen; ) {
+      for (let maxKvs = firstChunkKvs; this.#stream.isOpen;) {
         const { bytes, hasRoom, isLast } = await this.#sendChunk(parts, maxKvs, revision);
         if (isLast) return;
         if (!hasRoom) await this.#standing(parts, this.#drained());

@@ -490,7 +490,7 @@ export class Applier {
       bytes += kv.length;
       if (bytes >= batchBytes) take();
     };
-    for (let from = range.isEmpty() ? undefined : range.start; from !== undefined; ) {
+    for (let from = range.isEmpty() ? undefined : range.start; from !== undefined;) {
       from = txn.deleteBatch(range, from, onDeleted);
       take();
       if (from === undefined || !this.#mvcc.pace.isSpent) continue;

@@ -30,7 +30,7 @@ export class RangeUnion {
    * @param seek - returns the lowest key of the set that is not below `from`
    */
   coversKeys(seek: (from: Uint8Array) => Uint8Array | undefined): boolean {
-    for (let key = seek(new Uint8Array(0)); key !== undefined; ) {
+    for (let key = seek(new Uint8Array(0)); key !== undefined;) {
       const interval = this.#around(key);
       if (interval === undefined) return false;
       key = interval.end && seek(interval.end);
@@ -46,7 +46,7 @@ export class RangeUnion {
     const last = this.#last;
     if (last !== undefined && compareBytes(last.start, key) <= 0 && endsAfter(last, key)) return last;
     let low = 0;
-    for (let high = this.#intervals.length; low < high; ) {
+    for (let high = this.#intervals.length; low < high;) {
       const middle = (low + high) >>> 1;
       if (compareBytes(this.#intervals[middle]!.start, key) <= 0) low = middle + 1;
       else high = middle;

@@ -62,7 +62,7 @@ function compactionRows(compacted: number): Row[] {
 
 /** Yields copies of all rows of a table. No scan is open between two batches. */
 async function* batchesOf(state: State, table: 'log' | 'leases', slicer: Slicer): AsyncGenerator<readonly Row[]> {
-  for (let start: Uint8Array = Uint8Array.of(0); ; ) {
+  for (let start: Uint8Array = Uint8Array.of(0); ;) {
     const rows: Row[] = [];
     let bytes = 0;
     for (const { key, value } of state.scan(table, start, undefined, { limit: batchRows })) {

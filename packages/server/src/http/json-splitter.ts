@@ -52,7 +52,7 @@ export class JsonSplitter {
   }
 
   *split(piece: string): Generator<string> {
-    for (let rest = piece; ; ) {
+    for (let rest = piece; ;) {
       if (!this.isInObject) rest = rest.trimStart();
       if (rest === '') return;
       if (!this.isInObject && !rest.startsWith('{')) break;

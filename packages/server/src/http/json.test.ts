@@ -63,7 +63,7 @@ test('writes a long response in short parts, which add up to the JSON of protobu
   const bytes = TxnResponse.encode({ header: { clusterId: 2n ** 64n - 1n }, responses });
   const parts = jsonResponse(type, bytes, false);
   let text = '';
-  for (let isDone = false; !isDone; ) {
+  for (let isDone = false; !isDone;) {
     const { value, done = false } = parts.next();
     expect(value.length).toBeLessThan(66_000);
     text += value;

@@ -96,7 +96,7 @@ describe.runIf(systemHas('mounts'))('a cluster', () => {
     await using cluster = new Cluster();
     await cluster.start();
     cluster.fill(names);
-    for (let written = 0; (await cluster.write(written)) === undefined; ) written++;
+    for (let written = 0; (await cluster.write(written)) === undefined;) written++;
     const owner = await eventually('a member has raised the alarm', async () => {
       for (const name of cluster.running) {
         const answer = await cluster.ask(name, Maintenance.methods.alarm, {});
@@ -114,7 +114,7 @@ describe.runIf(systemHas('mounts'))('a cluster', () => {
     await using cluster = new Cluster();
     await cluster.start();
     cluster.fill(['m1', 'm3']);
-    for (let written = 0; (await cluster.write(written)) === undefined; ) written++;
+    for (let written = 0; (await cluster.write(written)) === undefined;) written++;
     await eventually('it can be read', async () => typeof (await cluster.ask('m2', range, { key })) !== 'string');
     expect(cluster.running.length).toBeGreaterThanOrEqual(2);
     cluster.empty();

@@ -60,7 +60,7 @@ function open(bounds: Partial<StoreBounds> = {}, format: DataFormat = 2) {
   const write = (from: number, to: number, value?: string): void => {
     const txn = mvcc.begin();
     const range = KeyRange.fromWire(keyAt(from), to === from + 1 ? bytes('') : keyAt(to));
-    if (value === undefined) for (let next: Uint8Array | undefined = range.start; next !== undefined; ) next = txn.deleteBatch(range, next);
+    if (value === undefined) for (let next: Uint8Array | undefined = range.start; next !== undefined;) next = txn.deleteBatch(range, next);
     else for (let at = from; at < to; at++) txn.put(keyAt(at), bytes(value), 0n);
     txn.end();
   };

@@ -211,7 +211,7 @@ export class HotRanges {
     const isWanted = isWelcome || known >= 0;
     let allowed = isWanted ? this.#loadKeysMax : smallKeys + scanWork;
     let work = 0;
-    for (let from = start; from < end; ) {
+    for (let from = start; from < end;) {
       const at = this.#firstEndingAfter(from);
       const next = this.#runs[at];
       if (next !== undefined && next.start <= from) {

@@ -76,7 +76,7 @@ class Member {
     for (const { key, value, end = '' } of changes) {
       const range = KeyRange.fromWire(bytes(key), bytes(end));
       if (value === undefined)
-        for (let next: Uint8Array | undefined = range.start; next !== undefined; ) next = txn.deleteBatch(range, next);
+        for (let next: Uint8Array | undefined = range.start; next !== undefined;) next = txn.deleteBatch(range, next);
       else txn.put(bytes(key), bytes(value), BigInt(-value.length % 3));
     }
     txn.end();

@@ -99,7 +99,7 @@ function put(key: string, value = '', lease = 0n): number {
 function remove(key: string, end = ''): number {
   const txn = mvcc.begin();
   const range = KeyRange.fromWire(bytes(key), bytes(end));
-  for (let next: Uint8Array | undefined = range.start; next !== undefined; ) next = txn.deleteBatch(range, next);
+  for (let next: Uint8Array | undefined = range.start; next !== undefined;) next = txn.deleteBatch(range, next);
   txn.end();
   store.applied(++index);
   return mvcc.revision;
@@ -238,7 +238,7 @@ describe('mvcc compaction', () => {
     const expected = await mvcc.hashKv(0, patient);
     expect(expected).toMatchObject({ compactRevision: 25, hashRevision: mvcc.revision });
     const at30 = await mvcc.hashKv(30, patient);
-    for (let isDone = false; !isDone; ) {
+    for (let isDone = false; !isDone;) {
       isDone = mvcc.compactStep(2);
       expect(await mvcc.hashKv(0, patient)).toEqual(expected);
       expect(await mvcc.hashKv(30, patient)).toEqual(at30);

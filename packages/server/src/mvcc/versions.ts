@@ -111,7 +111,7 @@ interface PastVersion {
 function* pastVersions(tables: Tables, { start, end, reverse }: KeyScan, revision: number): Generator<PastVersion, undefined> {
   let from = pastStart(start);
   let to = end && pastStart(end);
-  for (let isSeeking = true; isSeeking; ) {
+  for (let isSeeking = true; isSeeking;) {
     isSeeking = false;
     let prefix: Uint8Array | undefined;
     let newest: Row | undefined;

@@ -150,7 +150,7 @@ class NodeFile implements DiskFile {
     // Checked first, because finding out by writing would briefly take the last free space from all other programs.
     if (bavail * bsize < length) throw noSpace(`${length} bytes are needed, but only ${bavail * bsize} are free in ${this.#dir}`);
     const zeroes = Buffer.alloc(Math.min(length, fillWriteBytes));
-    for (let at = 0; at < length; ) {
+    for (let at = 0; at < length;) {
       const end = Math.min(length, at + fillStepBytes);
       while (at < end) at += (await this.#handle.write(zeroes, 0, Math.min(zeroes.length, end - at), at)).bytesWritten;
       // Flushes each step by itself, because 64 MiB of dirty pages flushed at once would delay every other flush of this disk.

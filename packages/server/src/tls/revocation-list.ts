@@ -57,7 +57,7 @@ function fieldsOf(element: Element | undefined): readonly Element[] {
 /** Splits DER into its elements. A general ASN.1 parser would block the member for seconds on a long list. */
 function elementsOf(bytes: Buffer): readonly Element[] {
   const elements: Element[] = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const size = bytes[at + 1] ?? 0;
     const sizeBytes = Math.max(0, size - 0x80);
     const start = at + 2 + sizeBytes;

@@ -270,7 +270,7 @@ export class PeerChannel {
     const socket = this.#connection?.socket;
     if (this.#state !== 'open' || socket === undefined) return;
     if (socket.writableNeedDrain && room === writeBytes) return;
-    for (let left = room; left > 0; ) {
+    for (let left = room; left > 0;) {
       if (this.#parts.length === 0 && !this.#encode()) break;
       const part = this.#parts[0] as Uint8Array;
       // A single part is written directly, which costs less. Only a corked write is sure to be followed by 'drain'.

@@ -25,7 +25,7 @@ describe('a member', () => {
 
   /** Applies 1,200 changes a second. */
   async function load(ms: number): Promise<void> {
-    for (const end = member.world.runtime.monotonic() + ms; member.world.runtime.monotonic() < end; ) {
+    for (const end = member.world.runtime.monotonic() + ms; member.world.runtime.monotonic() < end;) {
       await member.put(keys);
       await member.advance(50);
     }

@@ -111,7 +111,7 @@ function draw(emissions: readonly Emission<unknown>[], marks: readonly Mark[], o
   };
   let drawn = '';
   let at = 0;
-  for (let first = 0; first < emissions.length; ) {
+  for (let first = 0; first < emissions.length;) {
     const frame = frameOf(emissions[first] as Emission<unknown>) / frameMs;
     let next = first;
     while (next < emissions.length && frameOf(emissions[next] as Emission<unknown>) / frameMs === frame) next += 1;

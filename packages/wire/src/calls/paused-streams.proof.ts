@@ -181,7 +181,7 @@ describe.each(pairs)('a %s client of a %s server', (_client, _server, transport,
           if (random(20) === 0) flow.setPaused(!flow.isPaused);
           // The first step fills every window. Later ones offer a few streams much more than they may keep.
           const bytes = step === 0 ? bytesPerStep : random(100) === 0 ? 3 * inTransitMax : random(2);
-          for (let left = bytes; left > 0; ) {
+          for (let left = bytes; left > 0;) {
             const size = step > 0 && bytes === 1 ? 1 : sizeOf();
             flow.send(size);
             left -= size;

@@ -82,7 +82,7 @@ function moveOn(frames: Buffer, streams: number): Buffer {
 /** Removes WINDOW_UPDATE frames of the connection, whose timing depends on all earlier traffic. */
 function withoutRenewals(frames: Buffer): Buffer {
   const others: Buffer[] = [];
-  for (let at = 0; at < frames.length; ) {
+  for (let at = 0; at < frames.length;) {
     const end = at + frameHeaderLength + frames.readUIntBE(at, 3);
     if (frames[at + 3] !== WINDOW_UPDATE || frames.readUInt32BE(at + 5) !== 0) others.push(frames.subarray(at, end));
     at = end;
@@ -248,7 +248,7 @@ function corrupt(frames: readonly Buffer[], random: (below: number) => number): 
 
 function cut(bytes: Buffer, random: (below: number) => number): Buffer[] {
   const pieces: Buffer[] = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const size = random(3) === 0 ? 1 + random(20) : 1 + random(5_000);
     pieces.push(bytes.subarray(at, at + size));
     at += size;

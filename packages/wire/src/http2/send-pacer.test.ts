@@ -33,7 +33,7 @@ interface Link {
 const isAckOf = (type: number, frame: Buffer): boolean => frame[3] === type && frame[4] === Flag.ACK;
 
 function* framesOf(bytes: Buffer): Generator<Buffer> {
-  for (let rest = bytes; rest.length > 0; ) {
+  for (let rest = bytes; rest.length > 0;) {
     const length = rest.subarray(0, preface.length).equals(preface) ? preface.length : frameHeaderLength + rest.readUIntBE(0, 3);
     yield rest.subarray(0, length);
     rest = rest.subarray(length);

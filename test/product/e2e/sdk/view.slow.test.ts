@@ -203,7 +203,7 @@ onEveryTarget('views', (target) => {
       await using view = await reader.view(prefix('a/'));
       let emitted = 0;
       view.changes().subscribe(() => {
-        for (const end = performance.now() + 1; performance.now() < end; );
+        for (const end = performance.now() + 1; performance.now() < end;);
         emitted++;
       });
       const { revision } = await writer

@@ -127,7 +127,7 @@ export async function soak<State extends StagedState>(
   const { stage, soakMs } = state.value;
   const due = client.runtime.monotonic() + soakMs;
   state.set({ ...state.value, phase: 'soaking' });
-  for (let isOver = false; !isOver; ) {
+  for (let isOver = false; !isOver;) {
     const leftMs = Math.max(0, due - client.runtime.monotonic());
     isOver = check === undefined || leftMs <= checkIntervalMs;
     await pause(client, isOver ? leftMs : checkIntervalMs, signal);

@@ -50,7 +50,7 @@ onEveryTarget('operations on keys', (target) => {
         const client = target.namespace.namespace(`${round++}:`);
         await fill(client, keys);
         const all: string[] = [];
-        for (let after: string | undefined; ; ) {
+        for (let after: string | undefined; ;) {
           const page = await operations(client).keys.tree(root, { after, limit: 60 });
           expect(page.count).toBe(keys.filter((key) => key.startsWith(root)).length);
           all.push(...shown(page));

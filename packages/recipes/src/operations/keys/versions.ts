@@ -38,7 +38,7 @@ export async function readVersions(client: Namespace, key: Key, { limit, sinceCr
     isCompacted,
   });
   try {
-    for (let [kv] = kvs; kv !== undefined; ) {
+    for (let [kv] = kvs; kv !== undefined;) {
       versions.push({ revision: kv.modRevision, kv });
       if (versions.length > limit || (kv.version === 1n && sinceCreation)) return result(false);
       kv = kv.version === 1n ? undefined : await client.get(key, { ...options, revision: kv.modRevision - 1n });

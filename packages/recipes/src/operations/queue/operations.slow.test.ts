@@ -243,7 +243,7 @@ onEveryTarget('a long queue', (target) => {
     };
     const idsOf = async (state: QueueItemState): Promise<string[]> => {
       const ids: string[] = [];
-      for (let after: string | undefined; ; ) {
+      for (let after: string | undefined; ;) {
         const { items, next } = await ops.queues.items('mails', { state, after, limit: 100 });
         ids.push(...items.map(({ id }) => id));
         if (next === null) return ids;

@@ -467,7 +467,7 @@ async function readQueues(reader: Reader, targets: readonly KeyRange[]): Promise
 /** Finds the names of the queues between two keys. Each read continues after the last queue that the one before has reached. */
 async function namesIn({ client, options }: Reader, from: Uint8Array, end: Uint8Array): Promise<Set<string>> {
   const names = new Set<string>();
-  for (let start = from; Buffer.compare(start, end) < 0; ) {
+  for (let start = from; Buffer.compare(start, end) < 0;) {
     const { kvs, more } = await client.list(range(start, end), { ...options, limit: readAhead, keysOnly: true });
     for (const { key, keyBytes } of kvs) {
       const bytes = Buffer.from(keyBytes);

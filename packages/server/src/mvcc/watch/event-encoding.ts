@@ -26,7 +26,7 @@ export interface EventBlock {
 /** Joins events of one revision, in one form, into blocks of up to `maxBytes`. A large revision then keeps no object for each event. */
 export function packEvents(events: readonly EncodedEvent[], withPrev: boolean, maxBytes: number): EventBlock[] {
   const blocks: EventBlock[] = [];
-  for (let at = 0; at < events.length; ) {
+  for (let at = 0; at < events.length;) {
     const { revision } = events[at]!;
     const fields: Uint8Array[] = [];
     for (let size = 0; at < events.length; at++) {

@@ -44,7 +44,7 @@ function problemOf(error: Error): (Reply & { kind: 'failed' })['problem'] {
 }
 
 async function serveCalls(): Promise<never> {
-  for (let reply: Reply | undefined; ; ) {
+  for (let reply: Reply | undefined; ;) {
     reply = await perform(await exchange<Call>(reply)).then(
       (result): Reply => ({ kind: 'done', result }),
       (error: Error): Reply => ({

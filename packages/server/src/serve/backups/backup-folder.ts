@@ -285,7 +285,7 @@ async function createFile<T>(path: string, write: (file: FileHandle) => Promise<
 async function writeFlushed(file: FileHandle, blobs: AsyncIterable<Uint8Array> | Iterable<Uint8Array>): Promise<void> {
   let dirtyBytes = 0;
   for await (const blob of blobs) {
-    for (let at = 0; at < blob.length; ) at += (await file.write(blob, at)).bytesWritten;
+    for (let at = 0; at < blob.length;) at += (await file.write(blob, at)).bytesWritten;
     dirtyBytes += blob.length;
     if (dirtyBytes < flushBytes) continue;
     await syncFile(file);

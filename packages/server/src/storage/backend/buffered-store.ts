@@ -296,7 +296,7 @@ export class BufferedStore implements Store {
   /** Reads all rows from the disk, in steps of about a millisecond that may be far apart. Damage ends the member. */
   *scrub(): Generator<undefined, void, undefined> {
     for (const table of tables) {
-      for (let start: Uint8Array | undefined = Uint8Array.of(0); start !== undefined && !this.#isClosed && !this.#isFailed; ) {
+      for (let start: Uint8Array | undefined = Uint8Array.of(0); start !== undefined && !this.#isClosed && !this.#isFailed;) {
         try {
           start = this.#backend.scrub?.(table, start);
         } catch (error) {

@@ -256,7 +256,7 @@ function writeRow(data: Uint8Array, at: number, key: Uint8Array, shared: number,
 
 function copyBytes(source: Uint8Array, start: number, end: number, target: Uint8Array, at: number): void {
   if (end - start > loopBytesMax) target.set(source.subarray(start, end), at);
-  else for (let from = start, to = at; from < end; ) target[to++] = source[from++]!;
+  else for (let from = start, to = at; from < end;) target[to++] = source[from++]!;
 }
 
 function writeInt32(data: Uint8Array, at: number, value: number): void {

@@ -99,7 +99,7 @@ export class PackedRows {
   /** Removes and returns the first rows with `start <= key < end`, at most `limit` of them. */
   take(start: Uint8Array, end: Uint8Array | undefined, limit: number): LayerRow[] {
     const rows: LayerRow[] = [];
-    for (let at = this.#leafOf(start); at < this.#leaves.length && rows.length < limit; ) {
+    for (let at = this.#leafOf(start); at < this.#leaves.length && rows.length < limit;) {
       const leaf = this.#leaves[at]!;
       const from = lowerBound(leaf, start);
       const bound = end === undefined ? leaf.count : lowerBound(leaf, end);

@@ -56,7 +56,7 @@ export function writerRoom({ fs, path, root, stores }: WriterContext, file: numb
     extend(size: number, end: number): number {
       const zeroes = Buffer.alloc(128 << 10);
       try {
-        for (let at = size; at < end; ) at += fs.writeSync(file, zeroes, 0, Math.min(zeroes.length, end - at), at);
+        for (let at = size; at < end;) at += fs.writeSync(file, zeroes, 0, Math.min(zeroes.length, end - at), at);
         fs.fdatasyncSync(file);
         return end;
       } catch (error) {

@@ -62,7 +62,7 @@ export class SnapshotFiles implements SnapshotStorage {
       throw Object.assign(new SnapshotCorruptionError(path, 0, point.index, 'it cannot be opened'), { cause });
     });
     try {
-      for (let at = 0; ; ) {
+      for (let at = 0; ;) {
         const chunk = await readFrame(file, at);
         if (chunk === undefined) throw new SnapshotCorruptionError(path, at, point.index, 'it is cut short');
         yield { offset: at, bytes: chunk };

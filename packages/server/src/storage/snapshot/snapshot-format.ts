@@ -146,7 +146,7 @@ export function decodeChunk(bytes: Uint8Array): SnapshotChunk {
 
 function decodeRows(body: Buffer): readonly Change[] {
   const rows: Change[] = [];
-  for (let at = 0; at < body.length; ) {
+  for (let at = 0; at < body.length;) {
     const keyAt = at + rowHeadBytes;
     if (keyAt > body.length) throw new Error('a row is cut short');
     const table = tables[body[at]!];

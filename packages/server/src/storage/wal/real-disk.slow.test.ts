@@ -64,7 +64,7 @@ describe.each(['inline', 'worker'] as const)('write-ahead log on a real disk, fl
       expect(recovered.entries.map((entry) => [entry.index, Buffer.from(entry.data).toString()])).toEqual(
         expectedEntries(Math.max(1, index - 9), index),
       );
-      for (const until = index + 200; index < until; ) {
+      for (const until = index + 200; index < until;) {
         index++;
         await new Promise<void>((resolve) => {
           wal.append({ entries: [entry(index)], hardState: { term: 1, vote: 2n, commit: index } }, resolve);
