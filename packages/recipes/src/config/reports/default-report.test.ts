@@ -3,7 +3,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ConfigOptions, config } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, ConclaveError, prefix } from '@conclave/sdk';
+import { type Client, ConclaveError, prefix, put } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
@@ -235,6 +235,19 @@ describe('the doctor and a script that cannot start', () => {
     expect(await stops()).toMatchObject([{ severity: 'critical' }]);
     await script(corrected);
     expect(await stops()).toEqual([]);
+  });
+
+  test('stays critical for one instance after another has run with a new schema', async () => {
+    const layer = 'conclave/config/1/instance/default/cart/a/';
+    await c.run(
+      client
+        .txn()
+        .then(put(`${layer}limit`, '500'), put(`${layer}mode`, '"fast"'))
+        .commit(),
+    );
+    await expect(c.run(config(client, 'cart', { schema, instance: 'a' }))).rejects.toMatchObject({ code: 'invalid-value' });
+    await script(z.object({ other: z.string().optional() }));
+    expect(await stops()).toMatchObject([{ severity: 'critical' }]);
   });
 
   test('is content once one cause is corrected in the store, and the other in the code', async () => {

@@ -108,7 +108,7 @@ export class RefusalKeeper {
       const isRead = valueAt(value, pathIn(path)) !== undefined || (schema !== null && declares(schema, pathIn(path)));
       return setting?.key === key && `${setting.revision}` === revision && isRead;
     };
-    const isReplaced = (change: RefusedChange): boolean => BigInt(change.revision) <= this.#revision && !isInStore(change, active.actual);
+    const isReplaced = (change: RefusedChange): boolean => BigInt(change.revision) <= this.#revision && this.#seesReplaced(change);
     if (!changesIn(record.value).every((change) => isReplaced(change) || isUsed(change))) return;
     await client.txn().if(keyOf(record.key).modRevision.equals(record.modRevision)).then(del(record.key)).commit(options);
   }
@@ -117,7 +117,6 @@ export class RefusalKeeper {
   clean(): void {
     const { client, names, active } = this.#init;
     const options = { signal: this.#signal };
-    const { prefixes } = new Layout(names);
     const own = new Set(this.#recorded);
     const isOverridden = ({ key, path }: RefusedChange): boolean =>
       (active.accepted?.value.settings ?? []).some(
@@ -127,13 +126,12 @@ export class RefusalKeeper {
           one.value !== undefined &&
           areRelated(one.path, pathIn(path)),
       );
-    const isRead = ({ key }: RefusedChange): boolean => prefixes.some((start) => key.startsWith(start));
     // The old value of an overwritten key may be a rotated secret. The entry stays, as the verdict on its transaction.
     const withoutRetired = (change: RefusedChange): RefusedChange => {
       const { value: _value, usedRevision: _revision, ...rest } = change;
-      return isRead(change) && !isInStore(change, active.actual) ? rest : change;
+      return this.#seesReplaced(change) ? rest : change;
     };
-    const isOver = (change: RefusedChange): boolean => isRead(change) && !(isInStore(change, active.actual) && isOverridden(change));
+    const isOver = (change: RefusedChange): boolean => this.#reads(change) && !(isInStore(change, active.actual) && isOverridden(change));
     this.#send(async () => {
       const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
       for (const { key, value, modRevision } of kvs) {
@@ -149,6 +147,15 @@ export class RefusalKeeper {
         if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
       }
     });
+  }
+
+  /** Returns whether the change is in a layer of this process. It may be in that of another instance. */
+  #reads({ key }: RefusedChange): boolean {
+    return new Layout(this.#init.names).prefixes.some((start) => key.startsWith(start));
+  }
+
+  #seesReplaced(change: RefusedChange): boolean {
+    return this.#reads(change) && !isInStore(change, this.#init.active.actual);
   }
 
   #send(request: () => Promise<unknown>): void {
