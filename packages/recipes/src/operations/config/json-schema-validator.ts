@@ -1,5 +1,5 @@
 import { createContext, Script } from 'node:vm';
-import type { OutputUnit, SchemaDraft } from '@cfworker/json-schema';
+import type { OutputUnit, SchemaDraft, Validator } from '@cfworker/json-schema';
 import type { Namespace, ValueIssue } from '@conclave/sdk';
 import { type JsonSchema, rewritten } from '../../config/validation/json-schema.ts';
 import { type Reading, TypeResolver } from '../../config/validation/type-resolver.ts';
@@ -52,25 +52,39 @@ export async function readBySchema(
 
 async function compile(schema: JsonSchema): Promise<Check> {
   const { Validator } = await import('@cfworker/json-schema');
-  const drafts: Record<string, SchemaDraft> = { 'draft-04': '4', 'draft-06': '7', 'draft-07': '7', '2019-09': '2019-09' };
-  const draft = Object.entries(drafts).find(([name]) => String(schema['$schema']).includes(name))?.[1] ?? '2020-12';
-  const applied = rewritten(schema, [], lenient) as JsonSchema;
+  const draft = draftOf(schema);
+  // The validator refuses draft 6 by its name. It must still refuse an embedded schema of another draft, which it would misread.
+  const isForeign = (part: JsonSchema): boolean => (part['$id'] ?? part['id']) !== undefined && draftOf(part) !== draft;
+  const applied = rewritten(schema, [], (part) => ({
+    ...lenient(part),
+    $schema: isForeign(part) ? part['$schema'] : undefined,
+  })) as JsonSchema;
   const validator = new Validator(applied, { defaultDraft: draft, shortCircuit: false });
   return (value) => {
     sandbox ??= { script: new Script('work()'), context: createContext({}) };
-    sandbox.context.work = () => validator.validate(value).errors.map((error) => withPattern(error, applied));
+    sandbox.context.work = () => validator.validate(value).errors.map((error) => withRule(error, applied, validator));
     return sandbox.script.runInContext(sandbox.context, { timeout: validationMs });
   };
 }
 
-/** Names the pattern that a text has missed, and its format. The message of the validator has neither. */
-function withPattern(error: OutputUnit, schema: JsonSchema): OutputUnit {
-  if (error.keyword !== 'pattern') return error;
+function draftOf({ $schema }: JsonSchema): SchemaDraft {
+  const drafts: Record<string, SchemaDraft> = { 'draft-04': '4', 'draft-06': '7', 'draft-07': '7', '2019-09': '2019-09' };
+  return Object.entries(drafts).find(([name]) => String($schema).includes(name))?.[1] ?? '2020-12';
+}
+
+/** Names the choices, or the pattern and its format, that a value has missed. The message of the validator has none of them. */
+function withRule(error: OutputUnit, schema: JsonSchema, validator: Validator): OutputUnit {
+  const { keyword, keywordLocation } = error;
+  if (!/^(?:pattern|const|enum)$/.test(keyword)) return error;
   const follow = (node: unknown, name: string): unknown => {
     const inner = Object(node)[name];
-    return name === '$ref' && typeof inner === 'string' ? namesIn(inner).reduce(follow, inner.startsWith('#') ? schema : undefined) : inner;
+    const isReference = /^\$(?:ref|recursiveRef|dynamicRef)$/.test(name) && typeof inner === 'string';
+    return isReference ? validator.resolve(inner, node as JsonSchema) : inner;
   };
-  const { pattern, formatName } = Object(namesIn(error.keywordLocation).slice(0, -1).reduce(follow, schema));
+  const part = Object(namesIn(keywordLocation).slice(0, -1).reduce(follow, schema));
+  if (keyword !== 'pattern' && keyword in part)
+    return { ...error, error: `the value does not match ${keyword === 'enum' ? 'any of ' : ''}${JSON.stringify(part[keyword])}` };
+  const { pattern, formatName } = part;
   if (typeof pattern !== 'string') return error;
   const shown = `/${pattern.length > patternCharactersMax ? `${pattern.slice(0, patternCharactersMax)}…` : pattern}/`;
   const format = typeof formatName === 'string' && formatName !== 'regex' ? `the format ${formatName}, with ` : '';
@@ -89,8 +103,7 @@ function namesIn(pointer: string): string[] {
 function lenient(given: JsonSchema): JsonSchema {
   // Libraries differ in how they round a quotient, and in what they take for a date or an address.
   const { format, pattern, multipleOf } = given;
-  // It also refuses draft 6, and parts that name another draft than the root.
-  const part = { ...given, $schema: undefined, multipleOf: Number.isInteger(multipleOf) ? multipleOf : undefined, formatName: format };
+  const part = { ...given, multipleOf: Number.isInteger(multipleOf) ? multipleOf : undefined, formatName: format };
   if (typeof pattern !== 'string')
     return { ...part, format: undefined, pattern: format === 'uri' ? '^\\s*[a-zA-Z][a-zA-Z0-9+.-]*:' : undefined };
   try {
@@ -150,7 +163,7 @@ function ofUnion(branches: readonly (readonly Issue[])[], path: readonly string[
   // Several alternatives fit, or one fits apart from values that are not reported.
   if (branches.length === 0 || branches.some((issues) => issues.length === 0)) return [];
   const isOther = ({ keyword, path: own }: Issue): boolean =>
-    own.length === path.length ? /^(?:type|const|enum)$/.test(keyword) : own.length === path.length + 1 && keyword === 'const';
+    own.length === path.length ? /^(?:type|const|enum|false)$/.test(keyword) : own.length === path.length + 1 && keyword === 'const';
   const [meant, ...others] = branches.filter((issues) => !issues.some(isOther));
   if (meant !== undefined && others.length === 0) return meant;
   const reasons = branches.flat().map((issue) => [issue.path.slice(path.length).join('.'), issue.message].filter(Boolean).join(': '));
