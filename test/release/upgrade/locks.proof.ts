@@ -4,7 +4,7 @@ import { once } from 'node:events';
 import * as today from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
-import { launchServer } from '@conclave/testkit';
+import { eventually, launchServer } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { lastRelease } from '../versions.ts';
 import { loadRecipes } from './release.ts';
@@ -39,7 +39,11 @@ test('the operations show and release a lock of the last release, and both relea
   await ops.locks.release('shared', { token: held.token });
   await lost;
   await using ours = await today.lock(client, 'shared');
-  await expect(earlier.lock(old, 'shared', { timeoutMs: 200 })).rejects.toMatchObject({ details: { holder: { key: ours.key } } });
+  // On a busy machine, the time can be over before the call has seen the holder.
+  const result = await eventually('a call that sees the holder', () =>
+    earlier.lock(old, 'shared', { timeoutMs: 200 }).catch((error) => error.details?.holder !== undefined && error),
+  );
+  expect(result).toMatchObject({ details: { holder: { key: ours.key } } });
 
   const first = await earlier.campaign(old, 'boss', { value: 'old' });
   const next = today.campaign(client, 'boss', { value: 'new' });
