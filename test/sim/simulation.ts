@@ -201,15 +201,20 @@ class Simulation {
   }
 
   async #serves(member: Member): Promise<void> {
+    const key = `probe/${member.name}`;
+    const unanswered = new Set<string>();
     for (;;) {
       const value = `${this.#world.nextValue()}`;
-      const key = `probe/${member.name}`;
       const written =
         member.server === undefined ? { error: member.isUp ? 'starting' : 'down' } : await this.#admin.put(member, key, value);
+      if (!('ok' in written)) unanswered.add(value);
       const read = 'ok' in written ? await this.#admin.get(member, key) : written;
       if ('ok' in read) {
-        const seen = read.ok.kvs[0]?.value;
-        if (seen === undefined || Buffer.from(seen).toString() !== value)
+        const [kv] = read.ok.kvs;
+        const seen = Buffer.from(kv?.value ?? []).toString();
+        // A put that has timed out may still be applied, also after this one.
+        const isLate = 'ok' in written && unanswered.has(seen) && (kv?.modRevision ?? 0) > (written.ok.header?.revision ?? Infinity);
+        if (seen !== value && !isLate)
           this.#world.findings.add('stale-read', `${member.name} does not return the value that it has just written`);
         this.#unserved.delete(member);
         return;
