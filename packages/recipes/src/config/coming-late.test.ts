@@ -258,6 +258,19 @@ describe('after a price of 10 EUR', () => {
       expect(await lasting()).toEqual([]);
     });
 
+    test('a process that catches up leaves no refusal of a change that was corrected meanwhile', async () => {
+      const away = await c.client();
+      await start({}, away);
+      c.isolate(away);
+      c.disconnect(away);
+      for (const change of [yen, { currency: 'USD' }, { other: 'many' }]) await write(change);
+      c.heal();
+      await c.advance(10_000);
+      expect((await lasting()).map((text) => JSON.parse(text))).toMatchObject([[{ path: 'other' }]]);
+      await c.compact();
+      expect(priceOf(await start())).toBe('1600 USD');
+    });
+
     test.each([
       ['the schema that has refused it', strict, { amount: 10, currency: 'EUR' }],
       ['no schema that accepts it', loose, yen],

@@ -30,6 +30,8 @@ export class RefusalKeeper {
   #refused: readonly (readonly [key: string, revision: string])[] = [];
   /** Revision up to which the process has decided. */
   #revision = 0n;
+  /** Latest revision at which the whole store was valid. A process that catches up is past it before the store answers. */
+  #validAt = 0n;
   /** Set while this process has recorded a cause that stops a start. */
   #isStopped = false;
   /** Stored settings below empty variables, and the write that records them. */
@@ -46,6 +48,9 @@ export class RefusalKeeper {
     this.#revision = decided;
     const { client, names, active, validator } = this.#init;
     const { actual, inUse } = active;
+    if (active.hasLoaded && actual === inUse) this.#validAt = decided;
+    // A restored store hands out revisions again.
+    else if (decided < this.#validAt) this.#validAt = 0n;
     void this.noteBlanks();
     const isReplaced = this.#refused.some(([key, revision]) => !refused.some(([other, at]) => other === key && at === revision));
     this.#refused = refused;
@@ -136,13 +141,16 @@ export class RefusalKeeper {
       const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
       for (const { key, value, modRevision } of kvs) {
         const changes = changesIn(value);
-        const isDisproved = active.hasLoaded && (key === stopKeyOf(names) ? this.#belowBlanks === '' : active.actual === active.inUse);
+        const isDisproved =
+          key === stopKeyOf(names)
+            ? active.hasLoaded && this.#belowBlanks === ''
+            : changes.every(({ revision }) => BigInt(revision) <= this.#validAt);
         // Another process may have refused a change that this one has yet to see.
         const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
         if (!isSeen) continue;
         const isValid = isDisproved && changes.every(isOver);
         const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
-        const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
+        const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#validAt}`, ...one } : one));
         const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
         if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
       }
