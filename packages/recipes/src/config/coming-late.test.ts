@@ -21,6 +21,9 @@ beforeEach(async () => {
 });
 afterEach(() => c.close());
 
+/** Adds the author keys, as every change through Conclave does. */
+const signed = (values: object): object => ({ ...values, ...Object.fromEntries(Object.keys(values).map((path) => [`${path}/by`, 'ada'])) });
+
 async function write(values: object): Promise<void> {
   const keyOf = (path: string): string => `conclave/config/1/service/default/cart/${path}`;
   const writes = Object.entries(values).map(([path, value]) =>
@@ -256,6 +259,47 @@ describe('after a price of 10 EUR', () => {
       }
       await write({ amount: 12, currency: 'USD' });
       expect(await lasting()).toEqual([]);
+    });
+
+    test('a key of a refused change that is deleted by hand does not stop a start after a compaction', async () => {
+      await start();
+      for (const change of [signed({ currency: 'YEN', other: 1 }), { amount: 11 }]) await write(change);
+      await c.compact();
+      await write({ other: undefined });
+      expect((await start()).value).toEqual({ amount: 11, currency: 'EUR' });
+    });
+
+    test('a refusal has newer values than an old cache', async () => {
+      using dir = new ScratchDir('recovery');
+      const cache = join(dir.path, 'cache.json');
+      await c.run((await start({ cache })).close());
+      await start();
+      for (const change of [{ amount: 12, currency: 'USD' }, yen, { other: 1 }]) await write(change);
+      await c.compact();
+      await using settings = await start({ cache });
+      expect(priceOf(settings)).toBe('12 USD');
+    });
+
+    test('a refusal counts beside an invalid setting that nobody has seen', async () => {
+      const first = await start();
+      await write(yen);
+      await c.run(first.close());
+      await write({ other: 'many' });
+      await c.compact();
+      expect((await start()).value).toEqual({ amount: 10, currency: 'EUR' });
+    });
+
+    test('the valid rest of a refused change stays unused behind more changes than a start replays', async () => {
+      const running = await start();
+      for (const change of [{ other: 'many' }, yen, { currency: 'USD' }]) await write(change);
+      for (let count = 1; count <= 55; count++) await write({ unknown: count });
+      expect(priceOf(await start())).toBe(priceOf(running));
+    });
+
+    test('a looser schema uses a change that only a stricter one has refused, beside an invalid one', async () => {
+      await start();
+      for (const change of [yen, { other: 'many' }]) await write(change);
+      expect((await start({ schema: loose })).value).toEqual(yen);
     });
 
     test('a process that catches up leaves no refusal of a change that was corrected meanwhile', async () => {

@@ -33,6 +33,10 @@ export async function readWitnesses(
   return {
     refused: [...lasting, ...all.flatMap((one) => refusedBy(one))],
     used: withoutRefused(stored, recorded),
+    open: [...new Set(lasting)].flatMap((revision) => {
+      const own = recorded.filter((one) => BigInt(one.revision) === revision && isInStore(one, stored));
+      return own.length === 0 ? [] : [{ revision, changes: new Map(own.map(({ key }) => [key, stored.get(key)])) }];
+    }),
     verdictOn({ revision, changes, issues }) {
       // Other schemas may have accepted it. This one does not, and could otherwise not start.
       if (lasting.includes(revision)) return 'refused';
@@ -61,12 +65,13 @@ async function withoutAccepted(
   const issuesOf = async (content: Stored): Promise<readonly string[]> =>
     ((await active.validate(content)).issues ?? []).map(({ path, reason }) => JSON.stringify([path, reason]));
   const kept = changes.filter(({ validAt }) => validAt === undefined);
+  const rest = withoutRefused(stored, kept) ?? stored;
   for (const at of new Set(changes.flatMap(({ validAt }) => validAt ?? []))) {
     const group = changes.filter(({ validAt }) => validAt === at);
-    const open = group.filter((one) => isInStore(one, stored));
-    const before = withoutRefused(stored, group) ?? new Map([...stored].filter(([key]) => !open.some((one) => one.key === key)));
+    const open = group.filter((one) => isInStore(one, rest));
+    const before = withoutRefused(rest, group) ?? new Map([...rest].filter(([key]) => !open.some((one) => one.key === key)));
     const remaining = await issuesOf(before);
-    if ((await issuesOf(stored)).some((issue) => !remaining.includes(issue))) kept.push(...group);
+    if ((await issuesOf(rest)).some((issue) => !remaining.includes(issue))) kept.push(...group);
   }
   // A later refusal of the same key shows that its process has not used the earlier change either.
   const later = kept.filter((one) => isInStore(one, stored));

@@ -1,4 +1,5 @@
 import { type Changes, isAuthorKey, isSameWrite, type Stored } from './layout.ts';
+import type { Part } from './store-past.ts';
 
 /** Number of verdicts that a process keeps. */
 const verdictsMax = 200;
@@ -22,16 +23,20 @@ export interface Witnesses {
   readonly refused: readonly bigint[];
   /** Content that the refusing processes have used, if their lasting refusals tell it. */
   readonly used: Stored | undefined;
+  /** Changes with a lasting refusal that are still in the store. */
+  readonly open: readonly Part[];
   /** Returns `used` if there is no verdict, and a process that has started later uses the whole transaction. */
   verdictOn(change: InvalidChange): 'accepted' | 'refused' | 'used' | undefined;
 }
 
 /** Tells a process that comes late which transactions to ignore as a whole. */
 export interface Evidence {
-  /** Revisions with a recorded refusal. */
+  /** Revisions with a recorded refusal, oldest first. */
   readonly refused: readonly bigint[];
   /** Content without these transactions, which stands in for a compacted history. */
   readonly used: Stored | undefined;
+  /** Changes with a lasting refusal that are still in the store. */
+  readonly open: readonly Part[];
   /** Set if other transactions can count as refused too. */
   readonly isAssuming: boolean;
   wasRefused(change: InvalidChange): boolean;
@@ -93,7 +98,8 @@ export class Verdicts {
     return {
       isAssuming,
       used: witnesses?.used,
-      refused: [...new Set([...own, ...(witnesses?.refused ?? [])])],
+      open: witnesses?.open ?? [],
+      refused: [...new Set([...own, ...(witnesses?.refused ?? [])])].sort((one, other) => Number(one - other)),
       wasRefused: (change) => {
         const verdict = decide(change);
         if (verdict !== undefined) this.#known.set(change.revision, verdict);

@@ -50,15 +50,21 @@ export class Recovery<T> {
   /** Resolves with undefined if no valid settings can be found. */
   async run(): Promise<Recovered<T> | undefined> {
     const { past, validate, known, evidence } = this.#init;
-    const { refused, isAssuming } = evidence;
-    const direct = !isAssuming && (await this.#repair(past.now.stored, { trusted: known, undo: this.#undo, isNamedOnly: true }));
+    const { refused, isAssuming, used } = evidence;
+    // Without the history, the old values would come from the memory or the cache, which may be older than a lasting refusal.
+    const isLost = used !== undefined && (await past.at((refused[0] as bigint) - 1n)) === undefined;
+    const direct = !isAssuming && !isLost && (await this.#repair(past.now.stored, { trusted: known, undo: this.#undo, isNamedOnly: true }));
     if (direct && (await this.#explains(direct, refused))) return direct;
     const contents = [past.now];
+    let isFarEnough = false;
     for await (const earlier of past.walk()) {
       contents.unshift(earlier);
-      if (direct && refused.every((revision) => revision > earlier.revision)) break;
-      if ((await validate(earlier.stored)).issues === undefined) break;
+      const isValid = (await validate(earlier.stored)).issues === undefined;
+      isFarEnough = isValid || refused.every((revision) => revision > earlier.revision);
+      if (isValid || (direct && isFarEnough)) break;
     }
+    const recorded = isFarEnough || used === undefined ? undefined : await this.#fromRefusals(used);
+    if (recorded !== undefined) return recorded;
     const byKey: Undo = async ({ key, revision = 0n }) => undoOf([key], (await past.at(revision - 1n)) ?? known, revision);
     // Old contents may lack a required setting, as the empty one before the first transaction does.
     for (const first of new Set([...contents.slice(0, 2), past.now])) {
@@ -69,6 +75,21 @@ export class Recovery<T> {
       }
     }
     return undefined;
+  }
+
+  /** Starts with the content that the refusing processes have used. Resolves with undefined if this one has used more. */
+  async #fromRefusals(used: Stored): Promise<Recovered<T> | undefined> {
+    const { past, layout, validate, known, evidence } = this.#init;
+    const repaired = await this.#repair(used, { trusted: known, undo: this.#undo, isNamedOnly: true });
+    if (repaired === undefined) return undefined;
+    const { inUse } = repaired;
+    const refused = [...repaired.refused];
+    for (const { revision, changes } of evidence.open) {
+      const { issues = [] } = await validate(withChanges(inUse, changes));
+      if (!evidence.wasRefused({ revision, changes, issues })) return undefined;
+      refused.push(...blame(layout, issues, { before: inUse, after: past.now.stored, changes }));
+    }
+    return { ...repaired, refused };
   }
 
   /** Returns whether a result lacks exactly the refused transactions, if there are any. A deletion leaves no key that would show it. */
@@ -84,7 +105,7 @@ export class Recovery<T> {
     const { refused } = this.#init.evidence;
     const open = state.ignored.filter(({ revision }) => refused.includes(revision));
     let { inUse } = state;
-    for (const at of refused.filter((one) => open.some(({ revision }) => one < revision)).sort((one, other) => Number(other - one)))
+    for (const at of refused.filter((one) => open.some(({ revision }) => one < revision)).reverse())
       inUse = withChanges(inUse, await this.#undo({ revision: at }, inUse, []));
     const accepted = await this.#init.validate(inUse);
     return accepted.issues === undefined ? { ...state, inUse, accepted } : state;
