@@ -70,7 +70,13 @@ function changesOf(client: Client, random: Random) {
     await place(ids, 'draining');
     return await place(ids);
   };
-  return { listed, set, next: () => random.pick([set, set, set, set, deleteByHand, changeFlags, scaleUp, scaleUp, scaleDown])() };
+  const nextSetting = () => random.pick([set, set, set, set, deleteByHand])();
+  return {
+    listed,
+    set,
+    nextSetting,
+    next: () => random.pick([set, set, set, set, deleteByHand, changeFlags, scaleUp, scaleUp, scaleDown])(),
+  };
 }
 
 const seeds = Array.from({ length: repetitions(12, 200) }, (_, seed) => seed + 1);
@@ -142,10 +148,31 @@ test.each(seeds)('late processes agree with one that saw all (seed %i)', async (
     expect.soft(late.flags(), `flags of ${name}`).toEqual(sawAll.flags());
     expect.soft(late.instances(false), `instances of ${name}`).toEqual(sawAll.instances(false));
     if (!mayKeepStale.get(late)) expect.soft(late.instances(true), `stale instances of ${name}`).toEqual([]);
-    // Settings may differ only if the last valid content was compacted.
-    if (compactedAt <= lastValidAt) expect.soft(late.settings.value, `settings of ${name}`).toEqual(sawAll.settings.value);
+    expect.soft(late.settings.value, `settings of ${name}`).toEqual(sawAll.settings.value);
     const isReported = late.settings.state.issues.some(({ code }) => code === 'invalid-value');
     expect.soft(isReported, `issues of ${name}`).toBe(lastValidAt < steps - 1);
   }
   await cached.close();
+});
+
+test.each(seeds)('each process of a rolling deploy has the settings of the one before (seed %i)', async (seed) => {
+  await using c = await cluster({ size: 1, seed });
+  const random = new Random(seed);
+  const client = await c.client();
+  const changes = changesOf(client, random);
+  const open = () => c.run(config(client, 'cart', { schema }));
+  let running = await open();
+  for (let step = 0; step < steps; step++) {
+    await c.run(changes.nextSetting());
+    await c.advance(random.chance(0.1) ? 6_000 : 400);
+    if (random.chance(0.15)) {
+      await c.run(client.put('unrelated', ''));
+      await c.compact();
+    }
+    if (random.chance(0.7)) continue;
+    const next = await open();
+    expect(next.value).toEqual(running.value);
+    await c.run(running.close());
+    running = next;
+  }
 });

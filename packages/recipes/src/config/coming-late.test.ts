@@ -302,6 +302,33 @@ describe('after a price of 10 EUR', () => {
       expect((await start({ schema: loose })).value).toEqual(yen);
     });
 
+    describe('without a default for the amount', () => {
+      const options = { defaults: {} };
+
+      test.each([
+        ['by hand after a refused value', [signed({ amount: 'many' }), { amount: undefined }], {}],
+        ['twice', [signed({ amount: undefined }), signed({ amount: undefined })], {}],
+        ['again beside a valid change', [signed({ amount: undefined }), signed({ amount: undefined, other: 1 })], { other: 1 }],
+      ])('a process keeps an amount that was deleted %s, after a compaction', async (_, changes, other) => {
+        await start(options);
+        for (const change of changes) await write(change);
+        await c.compact();
+        expect(await critical()).toEqual([]);
+        expect((await start(options)).value).toEqual({ amount: 10, currency: 'EUR', ...other });
+      });
+
+      test('a process that takes over the refusal of a deletion by hand also ends it', async () => {
+        await write({ other: 1 });
+        const first = await start(options);
+        await write({ amount: undefined, other: undefined });
+        await start(options);
+        await c.run(first.close());
+        await c.advance(6_000);
+        await write({ amount: 12 });
+        expect(await lasting()).toEqual([]);
+      });
+    });
+
     test('a process that catches up leaves no refusal of a change that was corrected meanwhile', async () => {
       const away = await c.client();
       await start({}, away);

@@ -1,7 +1,15 @@
 import { isDeepStrictEqual } from 'node:util';
 import { del, isRetryable, key as keyOf, type Namespace, prefix, put, type RequestOptions } from '@conclave/sdk';
 import { Gate, sleep } from '@conclave/sdk/internal';
-import { changesIn, isInStore, type RefusedChange, refusalKeyOf, refusalsPrefixOf, stopKeyOf } from '../storage/lasting-refusals.ts';
+import {
+  changesIn,
+  isInStore,
+  lastRevisionOf,
+  type RefusedChange,
+  refusalKeyOf,
+  refusalsPrefixOf,
+  stopKeyOf,
+} from '../storage/lasting-refusals.ts';
 import { Layout, locate, pathIn, textOf } from '../storage/layout.ts';
 import { Secrets } from '../storage/secrets.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
@@ -12,6 +20,9 @@ import { areRelated, type Setting, valueAt, winningSetting } from '../values/set
 const retryMs = 2_000;
 /** Time for which a failed start waits for the store to take its cause. */
 const stopMs = 1_000;
+
+/** Keys that are not in use, each with the revision of its refused transaction in `since`, and that of its last change. */
+type RefusedKeys = ReadonlyMap<string, { readonly since: bigint; readonly revision: string }>;
 
 interface RefusalKeeperInit {
   readonly client: Namespace;
@@ -27,7 +38,7 @@ export class RefusalKeeper {
   readonly #requests = new Gate(1);
   /** Revisions that this process has recorded since the store was last valid. */
   readonly #recorded = new Set<string>();
-  #refused: readonly (readonly [key: string, revision: string])[] = [];
+  #refused: RefusedKeys = new Map();
   /** Revision up to which the process has decided. */
   #revision = 0n;
   /** Latest revision at which the whole store was valid. A process that catches up is past it before the store answers. */
@@ -43,8 +54,7 @@ export class RefusalKeeper {
     this.#signal = signal;
   }
 
-  /** @param refused - keys that are not in use, each with the revision of a transaction that was refused when it was written */
-  update(decided: bigint, refused: readonly (readonly [key: string, revision: string])[]): void {
+  update(decided: bigint, refused: RefusedKeys): void {
     this.#revision = decided;
     const { client, names, active, validator } = this.#init;
     const { actual, inUse } = active;
@@ -52,24 +62,25 @@ export class RefusalKeeper {
     // A restored store hands out revisions again.
     else if (decided < this.#validAt) this.#validAt = 0n;
     void this.noteBlanks();
-    const isReplaced = this.#refused.some(([key, revision]) => !refused.some(([other, at]) => other === key && at === revision));
+    const isReplaced = [...this.#refused].some(([key, { revision }]) => refused.get(key)?.revision !== revision);
     this.#refused = refused;
     const hasRecovered = this.#isStopped && active.hasLoaded && this.#belowBlanks === '';
     if (hasRecovered) this.#isStopped = false;
     if (hasRecovered || isReplaced || (actual === inUse && this.#recorded.size > 0)) this.clean();
     if (actual === inUse) this.#recorded.clear();
-    for (const [, revision] of refused) {
+    for (const { revision } of refused.values()) {
       if (this.#recorded.has(revision)) continue;
       this.#recorded.add(revision);
       const declared = validator.secretPaths.map((path) => ({ names: [], path }));
       const secrets = new Secrets([...actual.values(), ...inUse.values()], declared);
-      const changes = refused
-        .filter(([, at]) => at === revision)
-        .map(([key]): RefusedChange => {
+      const changes = [...refused]
+        .filter(([, one]) => one.revision === revision)
+        .map(([key, { since }]): RefusedChange => {
           const used = inUse.get(key);
           const value = used === undefined || secrets.inKey(key, used.value) ? undefined : used.value;
           const isDeleted = !actual.has(key) || undefined;
-          return { key, path: locate(key)?.rest ?? '', revision, isDeleted, value, usedRevision: used?.revision?.toString() };
+          const revisions = `${since}` === revision ? { revision } : { revision: `${since}`, repeatedAt: revision };
+          return { key, path: locate(key)?.rest ?? '', ...revisions, isDeleted, value, usedRevision: used?.revision?.toString() };
         });
       const key = refusalKeyOf(names, revision);
       const write = client
@@ -144,12 +155,13 @@ export class RefusalKeeper {
         const isDisproved =
           key === stopKeyOf(names)
             ? active.hasLoaded && this.#belowBlanks === ''
-            : changes.every(({ revision }) => BigInt(revision) <= this.#validAt);
+            : changes.every((one) => lastRevisionOf(one) <= this.#validAt);
         // Another process may have refused a change that this one has yet to see.
-        const isSeen = changes.every(({ revision }) => BigInt(revision) <= this.#revision);
+        const isSeen = changes.every((one) => lastRevisionOf(one) <= this.#revision);
         if (!isSeen) continue;
         const isValid = isDisproved && changes.every(isOver);
-        const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !own.has(one.revision) && isInStore(one, active.actual));
+        const isNeeded =
+          key !== stopKeyOf(names) && changes.some((one) => !own.has(`${lastRevisionOf(one)}`) && isInStore(one, active.actual));
         const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#validAt}`, ...one } : one));
         const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
         if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);

@@ -69,6 +69,8 @@ export interface ReporterInit {
 interface RefusedKey extends Refusal {
   /** Revision of the refused value; undefined for a deletion. */
   readonly written: bigint | undefined;
+  /** Revision of the change. It is below `revision` if a deletion was repeated. */
+  readonly since: bigint;
 }
 
 /** Keeps the report of a process in the store, in the background. */
@@ -175,7 +177,7 @@ export class Reporter {
   }
 
   #recordDecisions(revision: bigint | string): void {
-    const { active, names } = this.#init;
+    const { active, names, verdicts } = this.#init;
     const { actual, inUse, state, accepted } = active;
     const stored = state.value.issues.length === 0 ? [] : new Layout(names).settingsOf(actual);
     const settings = [...stored, ...(accepted?.value.settings ?? [])];
@@ -188,28 +190,28 @@ export class Reporter {
       if (isAuthorKey(key) || (written ?? 0n) === used) continue;
       const known = before.get(key);
       const authoredAt = actual.get(authorKeyOf(key))?.revision ?? 0n;
-      const deleted = authoredAt > used ? authoredAt : known !== undefined && known.written === undefined ? known.revision : revision;
-      const at = `${written ?? deleted}`;
+      const deletedBefore = known === undefined ? verdicts.deletionOf(key) : known.written === undefined ? known.since : undefined;
+      // A deletion by hand leaves the author key of the change before it, and a repeated deletion writes only its author key.
+      const since = written ?? deletedBefore ?? (authoredAt > (known?.written ?? used) ? authoredAt : BigInt(revision));
+      const at = `${written ?? (authoredAt > since ? authoredAt : since)}`;
       const own = state.value.issues.filter((issue) => issue.key === key || `${issue.revision}` === at);
       this.#refused.set(key, {
         revision: at,
         isOpen: true,
         written,
+        since,
         issues: own.length === 0 ? issues : this.#redaction.issues(own, settings),
       });
     }
     const replaced = [...before].filter(([key, { written }]) => actual.get(key)?.revision !== written);
     this.#past = distinct([...replaced.map(([, one]) => ({ ...one, isOpen: false })), ...this.#past]);
     this.#maskAgain();
-    const refused = [...this.#refused].map(([key, one]) => [key, one.revision] as const);
-    this.refusals.update(
-      BigInt(revision),
-      refused.filter(([, at]) => this.#init.verdicts.isRefused(BigInt(at))),
-    );
+    const refused = [...this.#refused].filter(([, { since }]) => verdicts.isRefused(since));
+    this.refusals.update(BigInt(revision), new Map(refused));
     this.#acceptance = {
       revision: `${revision}`,
       firstRevision: this.#acceptance?.firstRevision ?? `${revision}`,
-      verdicts: this.#init.verdicts.toJSON(),
+      verdicts: verdicts.toJSON(),
       keys: actual.size,
       refusals: [...distinct([...this.#refused.values()]), ...this.#past],
       issues,

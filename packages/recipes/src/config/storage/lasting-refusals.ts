@@ -9,6 +9,8 @@ export interface RefusedChange {
   /** Revision of the transaction. */
   readonly revision: string;
   readonly isDeleted?: boolean | undefined;
+  /** Revision of a later transaction that has deleted the key again, and so has written its author key. */
+  readonly repeatedAt?: string | undefined;
   /** Text that stayed in use. Missing if there was none, or if it is secret. */
   readonly value?: string | undefined;
   /** Revision of the text that stayed in use. Missing if there was none. */
@@ -35,8 +37,8 @@ export function stopKeyOf(names: readonly string[]): string {
 /** Reads one of these keys. A damaged one has no changes. */
 export function changesIn(text: string | undefined): readonly RefusedChange[] {
   const isRevision = (part: unknown): boolean => typeof part === 'string' && /^\d{1,18}$/.test(part);
-  const isChange = ({ key, path, revision, value = '', usedRevision = '0' }: Record<string, unknown>): boolean =>
-    [key, path, value].every((part) => typeof part === 'string') && isRevision(revision) && isRevision(usedRevision);
+  const isChange = ({ key, path, revision, value = '', usedRevision = '0', repeatedAt = '0' }: Record<string, unknown>): boolean =>
+    [key, path, value].every((part) => typeof part === 'string') && [revision, usedRevision, repeatedAt].every(isRevision);
   try {
     const all = JSON.parse(text ?? '[]');
     return all.every((one: unknown) => isPlain(one) && isChange(one)) ? all : [];
@@ -46,16 +48,22 @@ export function changesIn(text: string | undefined): readonly RefusedChange[] {
   }
 }
 
-/** Returns the changes of all refused transactions of a service, among any keys. */
+/** Returns the changes of all refused transactions of a service, oldest first, among any keys. */
 export function refusedChangesIn(kvs: readonly KeyValue[], names: readonly string[]): readonly RefusedChange[] {
   const start = `${refusalsPrefixOf(names)}refused-`;
-  return kvs.filter(({ key }) => key.startsWith(start)).flatMap(({ value }) => changesIn(value));
+  const changes = kvs.filter(({ key }) => key.startsWith(start)).flatMap(({ value }) => changesIn(value));
+  return changes.sort((one, other) => Number(lastRevisionOf(one) - lastRevisionOf(other)));
 }
 
 /** Returns whether a change is still the last one of its key. */
-export function isInStore({ key, revision, isDeleted }: RefusedChange, stored: Stored): boolean {
+export function isInStore(change: RefusedChange, stored: Stored): boolean {
+  const { key, revision, isDeleted } = change;
   if (isDeleted !== true) return stored.get(key)?.revision === BigInt(revision);
-  return !stored.has(key) && (stored.get(authorKeyOf(key))?.revision ?? 0n) <= BigInt(revision);
+  return !stored.has(key) && (stored.get(authorKeyOf(key))?.revision ?? 0n) <= lastRevisionOf(change);
+}
+
+export function lastRevisionOf({ revision, repeatedAt }: RefusedChange): bigint {
+  return BigInt(repeatedAt ?? revision);
 }
 
 export function lacksOldValue({ value, usedRevision }: RefusedChange): boolean {

@@ -55,6 +55,8 @@ export class Verdicts {
   /** Set for a cache of 0.5.0 or earlier, which shows a refusal only by lacking the transaction. */
   #isCacheOld = false;
   #isRunning = false;
+  /** Open changes of the evidence for a start or a resync, until the next change is decided. */
+  #open: readonly Part[] = [];
 
   restore(cached: Stored, json: unknown): void {
     this.#cached = cached;
@@ -65,6 +67,7 @@ export class Verdicts {
   /** Notes the result of a start, a resync or a change. @param seen - transaction that the process has just decided on */
   update({ actual, inUse }: Contents, seen?: Omit<InvalidChange, 'issues'>): void {
     this.#isRunning = true;
+    if (seen) this.#open = [];
     if (actual === inUse) {
       this.#known.clear();
       return;
@@ -80,6 +83,7 @@ export class Verdicts {
 
   /** @param witnesses - undefined if the reports cannot be read */
   evidence({ actual, inUse }: Contents, witnesses: Witnesses | undefined): Evidence {
+    this.#open = witnesses?.open ?? [];
     // A running process would have refused an invalid transaction that it has missed.
     const isAssuming = this.#isRunning || (this.#isCacheOld && witnesses !== undefined);
     const own = [...this.#known].filter(([, verdict]) => verdict !== 'accepted').map(([revision]) => revision);
@@ -98,7 +102,7 @@ export class Verdicts {
     return {
       isAssuming,
       used: witnesses?.used,
-      open: witnesses?.open ?? [],
+      open: this.#open,
       refused: [...new Set([...own, ...(witnesses?.refused ?? [])])].sort((one, other) => Number(one - other)),
       wasRefused: (change) => {
         const verdict = decide(change);
@@ -110,6 +114,11 @@ export class Verdicts {
 
   isRefused(revision: bigint): boolean {
     return this.#known.get(revision) === 'refused';
+  }
+
+  /** Returns the revision of a refused deletion that this process has not seen. A deletion by hand leaves no other trace. */
+  deletionOf(key: string): bigint | undefined {
+    return this.#open.findLast(({ changes }) => changes.has(key))?.revision;
   }
 
   toJSON(): Record<string, Verdict> {

@@ -1,6 +1,6 @@
 import { isConclaveError, type KeyValue, type Namespace } from '@conclave/sdk';
 import type { ServiceReport } from '../../config/reports/report.ts';
-import { changesIn, isInStore, lacksOldValue, refusedChangesIn, stopKeyOf } from '../../config/storage/lasting-refusals.ts';
+import { changesIn, isInStore, lacksOldValue, lastRevisionOf, refusedChangesIn, stopKeyOf } from '../../config/storage/lasting-refusals.ts';
 import { byKey, locate, pathIn, prefixBelow, signedKeyOf, textOf } from '../../config/storage/layout.ts';
 import { areRelated, winningSetting } from '../../config/values/setting.ts';
 import { withLocal } from './change-check.ts';
@@ -56,7 +56,7 @@ export async function stoppingChanges(
       const named = paths.filter((path) => own.some((one) => one.path !== '' && areRelated(pathIn(one.path), path)));
       const isPartlyValid = paths.length > Math.max(1, named.length) && (named.length > 0 || own.some(({ path }) => path === ''));
       if (!isPartlyValid) continue;
-      const recorded = refusedChangesIn(kvs, names).filter((one) => one.revision === revision);
+      const recorded = refusedChangesIn(kvs, names).filter((one) => lastRevisionOf(one) === BigInt(revision));
       if (recorded.length > 0 && !recorded.some(lacksOldValue)) continue;
       const isRefused = recorded.length > 0 || own.some(({ hasWitness }) => hasWitness);
       if (!isRefused || (await isCompacted(client, names, BigInt(revision) - 1n))) stopping.push(...own);
