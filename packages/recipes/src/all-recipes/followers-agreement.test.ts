@@ -160,11 +160,15 @@ test.each(seeds)('each process of a rolling deploy has the settings of the one b
   const random = new Random(seed);
   const client = await c.client();
   const changes = changesOf(client, random);
-  const open = () => c.run(config(client, 'cart', { schema }));
+  const open = async () => {
+    const settings = await c.run(config(client, 'cart', { schema }));
+    await c.until(() => settings.state.isReported === true);
+    return settings;
+  };
   let running = await open();
   for (let step = 0; step < steps; step++) {
     await c.run(changes.nextSetting());
-    await c.advance(random.chance(0.1) ? 6_000 : 400);
+    await c.advance(400);
     if (random.chance(0.15)) {
       await c.run(client.put('unrelated', ''));
       await c.compact();

@@ -291,15 +291,64 @@ describe('after a price of 10 EUR', () => {
 
     test('the valid rest of a refused change stays unused behind more changes than a start replays', async () => {
       const running = await start();
+      await c.advance(6_000);
       for (const change of [{ other: 'many' }, yen, { currency: 'USD' }]) await write(change);
       for (let count = 1; count <= 55; count++) await write({ unknown: count });
       expect(priceOf(await start())).toBe(priceOf(running));
     });
 
+    test('a change that was corrected while no process ran stays in use after a compaction', async () => {
+      const first = await start();
+      await write(yen);
+      await c.run(first.close());
+      for (const change of [{ currency: 'USD' }, { other: 'many' }]) await write(change);
+      await c.compact();
+      expect(priceOf(await start())).toBe('1600 USD');
+    });
+
     test('a looser schema uses a change that only a stricter one has refused, beside an invalid one', async () => {
       await start();
-      for (const change of [yen, { other: 'many' }]) await write(change);
+      await start({ schema: loose });
+      await c.advance(6_000);
+      for (const change of [{ other: 'many' }, yen, { unknown: 1 }]) await write(change);
       expect((await start({ schema: loose })).value).toEqual(yen);
+      await c.compact();
+      expect((await start({ schema: loose })).value).toEqual(yen);
+    });
+
+    test('a looser process leaves a refusal whose keys were overwritten by invalid values', async () => {
+      await start();
+      await start({ schema: loose });
+      await c.advance(6_000);
+      for (const change of [yen, { currency: 'YEN', amount: 'many' }, { amount: 'many' }]) await write(signed(change));
+      expect(priceOf(await start())).toBe('10 EUR');
+    });
+
+    test.each([
+      ['a value', { amount: 500 }, { amount: 'many' }, { amount: 500, other: 5 }],
+      ['a deletion', { other: undefined }, { currency: 'YEN' }, { amount: 10 }],
+    ])('a cache keeps %s that a stricter process has refused, after a compaction', async (_, used, invalid, value) => {
+      using dir = new ScratchDir('recovery');
+      const cache = join(dir.path, 'cache.json');
+      await write({ other: 5 });
+      await start({ schema: strict.extend({ amount: z.number().max(100), other: z.number() }) });
+      const first = await start({ cache });
+      await c.advance(6_000);
+      await write(signed(used));
+      await c.run(first.close());
+      for (const change of [invalid, { unknown: 1 }]) await write(change);
+      await c.compact();
+      await using settings = await start({ cache });
+      expect(settings.value).toEqual({ currency: 'EUR', ...value });
+    });
+
+    test('an instance also ignores its own part of a change that others have refused, after a compaction', async () => {
+      await start();
+      const own = put('conclave/config/1/instance/default/cart/7/amount', '1600');
+      await c.run(client.txn().then(own, put('conclave/config/1/service/default/cart/currency', 'YEN')).commit());
+      await write({ other: 1 });
+      await c.compact();
+      expect(priceOf(await start({ instance: '7' }))).toBe('10 EUR');
     });
 
     describe('without a default for the amount', () => {

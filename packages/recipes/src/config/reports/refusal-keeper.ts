@@ -21,7 +21,7 @@ const retryMs = 2_000;
 /** Time for which a failed start waits for the store to take its cause. */
 const stopMs = 1_000;
 
-/** Keys that are not in use, each with the revision of its refused transaction in `since`, and that of its last change. */
+/** Keys that are not in use. `since` is the revision of the refused transaction, and `revision` is later if it repeats a deletion. */
 type RefusedKeys = ReadonlyMap<string, { readonly since: bigint; readonly revision: string }>;
 
 interface RefusalKeeperInit {
@@ -41,8 +41,6 @@ export class RefusalKeeper {
   #refused: RefusedKeys = new Map();
   /** Revision up to which the process has decided. */
   #revision = 0n;
-  /** Latest revision at which the whole store was valid. A process that catches up is past it before the store answers. */
-  #validAt = 0n;
   /** Set while this process has recorded a cause that stops a start. */
   #isStopped = false;
   /** Stored settings below empty variables, and the write that records them. */
@@ -58,9 +56,6 @@ export class RefusalKeeper {
     this.#revision = decided;
     const { client, names, active, validator } = this.#init;
     const { actual, inUse } = active;
-    if (active.hasLoaded && actual === inUse) this.#validAt = decided;
-    // A restored store hands out revisions again.
-    else if (decided < this.#validAt) this.#validAt = 0n;
     void this.noteBlanks();
     const isReplaced = [...this.#refused].some(([key, { revision }]) => refused.get(key)?.revision !== revision);
     this.#refused = refused;
@@ -134,6 +129,8 @@ export class RefusalKeeper {
     const { client, names, active } = this.#init;
     const options = { signal: this.#signal };
     const own = new Set(this.#recorded);
+    // A process that catches up may have reached the next invalid change when the store answers.
+    const wasValid = active.actual === active.inUse;
     const isOverridden = ({ key, path }: RefusedChange): boolean =>
       (active.accepted?.value.settings ?? []).some(
         (one) =>
@@ -152,17 +149,15 @@ export class RefusalKeeper {
       const { kvs } = await client.list(prefix(refusalsPrefixOf(names)), options);
       for (const { key, value, modRevision } of kvs) {
         const changes = changesIn(value);
-        const isDisproved =
-          key === stopKeyOf(names)
-            ? active.hasLoaded && this.#belowBlanks === ''
-            : changes.every((one) => lastRevisionOf(one) <= this.#validAt);
+        const isOwn = (change: RefusedChange): boolean => own.has(`${lastRevisionOf(change)}`);
+        const isValidSince = active.actual === active.inUse || (wasValid && changes.every(isOwn));
+        const isDisproved = active.hasLoaded && (key === stopKeyOf(names) ? this.#belowBlanks === '' : isValidSince);
         // Another process may have refused a change that this one has yet to see.
         const isSeen = changes.every((one) => lastRevisionOf(one) <= this.#revision);
         if (!isSeen) continue;
         const isValid = isDisproved && changes.every(isOver);
-        const isNeeded =
-          key !== stopKeyOf(names) && changes.some((one) => !own.has(`${lastRevisionOf(one)}`) && isInStore(one, active.actual));
-        const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#validAt}`, ...one } : one));
+        const isNeeded = key !== stopKeyOf(names) && changes.some((one) => !isOwn(one) && isInStore(one, active.actual));
+        const kept = changes.map(withoutRetired).map((one) => (isValid ? { validAt: `${this.#revision}`, ...one } : one));
         const write = isValid && !isNeeded ? del(key) : isDeepStrictEqual(kept, changes) ? undefined : put(key, JSON.stringify(kept));
         if (write !== undefined) await client.txn().if(keyOf(key).modRevision.equals(modRevision)).then(write).commit(options);
       }

@@ -69,7 +69,7 @@ export interface ReporterInit {
 interface RefusedKey extends Refusal {
   /** Revision of the refused value; undefined for a deletion. */
   readonly written: bigint | undefined;
-  /** Revision of the change. It is below `revision` if a deletion was repeated. */
+  /** Revision of the refused value, or of the first refused deletion. A repeated deletion raises only `revision`. */
   readonly since: bigint;
 }
 
@@ -191,8 +191,10 @@ export class Reporter {
       const known = before.get(key);
       const authoredAt = actual.get(authorKeyOf(key))?.revision ?? 0n;
       const deletedBefore = known === undefined ? verdicts.deletionOf(key) : known.written === undefined ? known.since : undefined;
-      // A deletion by hand leaves the author key of the change before it, and a repeated deletion writes only its author key.
-      const since = written ?? deletedBefore ?? (authoredAt > (known?.written ?? used) ? authoredAt : BigInt(revision));
+      // The author key has the revision of a deletion, unless that was made by hand.
+      const deletedNow = authoredAt > (known?.written ?? used) ? authoredAt : BigInt(revision);
+      const since = written ?? deletedBefore ?? deletedNow;
+      // A repeated deletion writes only the author key.
       const at = `${written ?? (authoredAt > since ? authoredAt : since)}`;
       const own = state.value.issues.filter((issue) => issue.key === key || `${issue.revision}` === at);
       this.#refused.set(key, {

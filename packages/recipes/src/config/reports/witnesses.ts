@@ -1,7 +1,7 @@
 import { isConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
-import { isInStore, type RefusedChange, refusedChangesIn, withoutRefused } from '../storage/lasting-refusals.ts';
-import { isAuthorKey, isSameWrite, Layout, locate, pathIn, prefixBelow, type Stored } from '../storage/layout.ts';
-import type { Witnesses } from '../storage/verdicts.ts';
+import { isInStore, lastRevisionOf, type RefusedChange, refusedChangesIn, withoutRefused } from '../storage/lasting-refusals.ts';
+import { isAuthorKey, isSameWrite, Layout, lastWriteOf, locate, pathIn, prefixBelow, type Stored } from '../storage/layout.ts';
+import type { OpenRefusal, Witnesses } from '../storage/verdicts.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import { areRelated } from '../values/setting.ts';
 import { type ReportedProcess, refusalsMax, reportsIn } from './report.ts';
@@ -32,11 +32,9 @@ export async function readWitnesses(
   const lasting = recorded.map(({ revision }) => BigInt(revision));
   return {
     refused: [...lasting, ...all.flatMap((one) => refusedBy(one))],
+    lasting,
     used: withoutRefused(stored, recorded),
-    open: [...new Set(lasting)].flatMap((revision) => {
-      const own = recorded.filter((one) => BigInt(one.revision) === revision && isInStore(one, stored));
-      return own.length === 0 ? [] : [{ revision, changes: new Map(own.map(({ key }) => [key, stored.get(key)])) }];
-    }),
+    open: openRefusals(recorded, stored, all),
     verdictOn({ revision, changes, issues }) {
       // Other schemas may have accepted it. This one does not, and could otherwise not start.
       if (lasting.includes(revision)) return 'refused';
@@ -56,6 +54,19 @@ export async function readWitnesses(
   };
 }
 
+function openRefusals(recorded: readonly RefusedChange[], stored: Stored, processes: readonly ReportedProcess[]): readonly OpenRefusal[] {
+  const lastWrite = lastWriteOf(stored.values());
+  const upToDate = processes.filter(({ revision }) => BigInt(revision) >= lastWrite);
+  const isIgnoredByAll = (change: RefusedChange): boolean =>
+    upToDate.every(({ refusals }) => refusals.some(({ revision, isOpen }) => isOpen && BigInt(revision) === lastRevisionOf(change)));
+  const open = recorded.filter((one) => isInStore(one, stored));
+  return [...new Set(open.map(({ revision }) => revision))].map((revision) => {
+    const own = open.filter((one) => one.revision === revision);
+    const changes = new Map(own.map(({ key }) => [key, stored.get(key)]));
+    return { revision: BigInt(revision), changes, isConfirmed: upToDate.length > 0 && own.every(isIgnoredByAll) };
+  });
+}
+
 /** Leaves out the changes that another schema has found valid, unless they cause an issue with this one. */
 async function withoutAccepted(
   changes: readonly RefusedChange[],
@@ -65,13 +76,12 @@ async function withoutAccepted(
   const issuesOf = async (content: Stored): Promise<readonly string[]> =>
     ((await active.validate(content)).issues ?? []).map(({ path, reason }) => JSON.stringify([path, reason]));
   const kept = changes.filter(({ validAt }) => validAt === undefined);
-  const rest = withoutRefused(stored, kept) ?? stored;
   for (const at of new Set(changes.flatMap(({ validAt }) => validAt ?? []))) {
     const group = changes.filter(({ validAt }) => validAt === at);
-    const open = group.filter((one) => isInStore(one, rest));
-    const before = withoutRefused(rest, group) ?? new Map([...rest].filter(([key]) => !open.some((one) => one.key === key)));
+    const open = group.filter((one) => isInStore(one, stored));
+    const before = withoutRefused(stored, group) ?? new Map([...stored].filter(([key]) => !open.some((one) => one.key === key)));
     const remaining = await issuesOf(before);
-    if ((await issuesOf(rest)).some((issue) => !remaining.includes(issue))) kept.push(...group);
+    if ((await issuesOf(stored)).some((issue) => !remaining.includes(issue))) kept.push(...group);
   }
   // A later refusal of the same key shows that its process has not used the earlier change either.
   const later = kept.filter((one) => isInStore(one, stored));

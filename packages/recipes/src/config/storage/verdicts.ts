@@ -17,14 +17,21 @@ export interface InvalidChange {
   readonly issues: readonly { readonly path: readonly string[] }[];
 }
 
+/** Changes of a transaction with a lasting refusal, as far as they are still in the store. */
+export interface OpenRefusal extends Part {
+  /** Set if some running processes have seen the latest write, and all of them ignore these changes. */
+  readonly isConfirmed: boolean;
+}
+
 /** Reports of the running processes of a service. */
 export interface Witnesses {
   /** Revisions that some process knows to have been refused. */
   readonly refused: readonly bigint[];
+  /** Revisions with a lasting refusal. */
+  readonly lasting: readonly bigint[];
   /** Content that the refusing processes have used, if their lasting refusals tell it. */
   readonly used: Stored | undefined;
-  /** Changes with a lasting refusal that are still in the store. */
-  readonly open: readonly Part[];
+  readonly open: readonly OpenRefusal[];
   /** Returns `used` if there is no verdict, and a process that has started later uses the whole transaction. */
   verdictOn(change: InvalidChange): 'accepted' | 'refused' | 'used' | undefined;
 }
@@ -35,8 +42,9 @@ export interface Evidence {
   readonly refused: readonly bigint[];
   /** Content without these transactions, which stands in for a compacted history. */
   readonly used: Stored | undefined;
-  /** Changes with a lasting refusal that are still in the store. */
-  readonly open: readonly Part[];
+  readonly open: readonly OpenRefusal[];
+  /** Set if this process, its cache or `used` has a part of a transaction with a lasting refusal. */
+  readonly isDisputed: boolean;
   /** Set if other transactions can count as refused too. */
   readonly isAssuming: boolean;
   wasRefused(change: InvalidChange): boolean;
@@ -55,8 +63,8 @@ export class Verdicts {
   /** Set for a cache of 0.5.0 or earlier, which shows a refusal only by lacking the transaction. */
   #isCacheOld = false;
   #isRunning = false;
-  /** Open changes of the evidence for a start or a resync, until the next change is decided. */
-  #open: readonly Part[] = [];
+  /** Refusals that the latest start or resync has read. They are kept for `deletionOf`, until the next change. */
+  #open: readonly OpenRefusal[] = [];
 
   restore(cached: Stored, json: unknown): void {
     this.#cached = cached;
@@ -99,8 +107,11 @@ export class Verdicts {
       if (known === 'refused' || reported === 'refused') return 'refused';
       return reported !== 'used' && (isAssuming || known === 'assumed') ? 'assumed' : undefined;
     };
+    const lasting = new Set(witnesses?.lasting);
+    const inAnyUse = [inUse, this.#cached, witnesses?.used].flatMap((content) => [...(content?.values() ?? [])]);
     return {
       isAssuming,
+      isDisputed: inAnyUse.some(({ key, revision = 0n }) => lasting.has(revision) && !isAuthorKey(key)),
       used: witnesses?.used,
       open: this.#open,
       refused: [...new Set([...own, ...(witnesses?.refused ?? [])])].sort((one, other) => Number(one - other)),

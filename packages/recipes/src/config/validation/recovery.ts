@@ -50,20 +50,22 @@ export class Recovery<T> {
   /** Resolves with undefined if no valid settings can be found. */
   async run(): Promise<Recovered<T> | undefined> {
     const { past, validate, known, evidence } = this.#init;
-    const { refused, isAssuming, used } = evidence;
+    const { refused, isAssuming } = evidence;
+    const used = evidence.isDisputed ? undefined : evidence.used;
     // Without the history, the old values would come from the memory or the cache, which may be older than a lasting refusal.
-    const isLost = used !== undefined && (await past.at((refused[0] as bigint) - 1n)) === undefined;
-    const direct = !isAssuming && !isLost && (await this.#repair(past.now.stored, { trusted: known, undo: this.#undo, isNamedOnly: true }));
+    const isCompacted = used !== undefined && (await past.at((refused[0] as bigint) - 1n)) === undefined;
+    const direct =
+      !isAssuming && !isCompacted && (await this.#repair(past.now.stored, { trusted: known, undo: this.#undo, isNamedOnly: true }));
     if (direct && (await this.#explains(direct, refused))) return direct;
     const contents = [past.now];
-    let isFarEnough = false;
+    let hasFoundStart = false;
     for await (const earlier of past.walk()) {
       contents.unshift(earlier);
       const isValid = (await validate(earlier.stored)).issues === undefined;
-      isFarEnough = isValid || refused.every((revision) => revision > earlier.revision);
-      if (isValid || (direct && isFarEnough)) break;
+      hasFoundStart = isValid || refused.every((revision) => revision > earlier.revision);
+      if (isValid || (direct && hasFoundStart)) break;
     }
-    const recorded = isFarEnough || used === undefined ? undefined : await this.#fromRefusals(used);
+    const recorded = hasFoundStart || used === undefined ? undefined : await this.#fromRefusals(used);
     if (recorded !== undefined) return recorded;
     const byKey: Undo = async ({ key, revision = 0n }) => undoOf([key], (await past.at(revision - 1n)) ?? known, revision);
     // Old contents may lack a required setting, as the empty one before the first transaction does.
@@ -77,15 +79,21 @@ export class Recovery<T> {
     return undefined;
   }
 
-  /** Starts with the content that the refusing processes have used. Resolves with undefined if this one has used more. */
+  /**
+   * Takes the content that the refusing processes have used. Resolves with undefined if their refusals may not hold for this process:
+   * they may have another schema or other layers, or may have missed a correction.
+   */
   async #fromRefusals(used: Stored): Promise<Recovered<T> | undefined> {
     const { past, layout, validate, known, evidence } = this.#init;
     const repaired = await this.#repair(used, { trusted: known, undo: this.#undo, isNamedOnly: true });
     if (repaired === undefined) return undefined;
     const { inUse } = repaired;
+    const knownAt = lastWriteOf(known?.values() ?? []);
+    const hasUsedDeletion = (key: string): boolean => known?.has(key) === false && (used.get(key)?.revision ?? Infinity) <= knownAt;
     const refused = [...repaired.refused];
-    for (const { revision, changes } of evidence.open) {
+    for (const { revision, changes, isConfirmed } of evidence.open) {
       const { issues = [] } = await validate(withChanges(inUse, changes));
+      if (issues.length === 0 && (!isConfirmed || [...changes.keys()].some(hasUsedDeletion))) return undefined;
       if (!evidence.wasRefused({ revision, changes, issues })) return undefined;
       refused.push(...blame(layout, issues, { before: inUse, after: past.now.stored, changes }));
     }
