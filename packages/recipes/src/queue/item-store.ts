@@ -98,6 +98,7 @@ interface Call {
 
 /** Transaction that changes one item. */
 interface Write {
+  readonly kind: 'add' | 'remove';
   readonly id: string;
   readonly marker: string;
   readonly conditions: readonly Comparison[];
@@ -141,8 +142,8 @@ export class SharedStore implements ItemStore {
   readonly #noConsumer: Overdue;
   /** Orders the calls that remove or replace an item, by its id. */
   readonly #turns = new Map<string, { readonly gate: Gate; calls: number }>();
-  /** Ids of the items, by the markers of the writes with an unknown outcome. */
-  readonly #unknownWrites = new Map<string, string>();
+  /** Writes with an unknown outcome, by their markers. */
+  readonly #unknownWrites = new Map<string, Pick<Write, 'kind' | 'id'>>();
   /** Read that is not sent yet, with the keys of the values that it looks for. */
   #nextRead: { readonly values: string[]; readonly found: Promise<Counters> } | undefined;
   #room: Room | undefined;
@@ -249,7 +250,7 @@ export class SharedStore implements ItemStore {
       else if (old.entry !== undefined && old.entry.key !== place) operations.push(del(old.entry.keyBytes));
       operations.push(put(place, JSON.stringify(entry)));
       if (delayMs === 0) operations.push(put(tail, ''));
-      if (await this.#write({ id, marker, conditions, operations }, call)) {
+      if (await this.#write({ kind: 'add', id, marker, conditions, operations }, call)) {
         const version = added?.version ?? 0n;
         if (old === undefined && version >= this.#reached) this.#reached = version + 1n;
         this.#noteArrival(addition, hasConsumer);
@@ -284,8 +285,9 @@ export class SharedStore implements ItemStore {
 
   async #remove({ id, unique }: Removal, call: Call): Promise<QueueRemoved['state']> {
     await this.#endUnknownWrites(id, call).catch((error: unknown) => {
-      // A full store refuses the earlier writes too.
-      if (!isConclaveError(error, 'no-space')) throw error;
+      // A full store refuses the markers. An earlier add could still arrive once it has room again, and bring the item back.
+      const mayComeBack = [...this.#unknownWrites.values()].some((write) => write.id === id && write.kind === 'add');
+      if (mayComeBack || !isConclaveError(error, 'no-space')) throw error;
     });
     for (let round = 0; ; round++) {
       const found = await locate(this.#space, id, call.rest);
@@ -294,7 +296,7 @@ export class SharedStore implements ItemStore {
       const conditions = unchanged(found);
       const operations = [del(valueKey(id)), ...(found.entry === undefined ? [] : [del(found.entry.keyBytes)])];
       try {
-        if (await this.#write({ id, marker: `${unique}-${round}`, conditions, operations }, call)) return state;
+        if (await this.#write({ kind: 'remove', id, marker: `${unique}-${round}`, conditions, operations }, call)) return state;
       } catch (error) {
         // A full store refuses the marker, but deleting is its fix.
         if (!isConclaveError(error, 'no-space')) throw error;
@@ -311,7 +313,7 @@ export class SharedStore implements ItemStore {
   }
 
   /** Resolves with whether the conditions held. */
-  async #write({ id, marker, conditions, operations }: Write, { rest }: Call): Promise<boolean> {
+  async #write({ kind, id, marker, conditions, operations }: Write, { rest }: Call): Promise<boolean> {
     try {
       const { succeeded } = await this.#space
         .txn()
@@ -321,7 +323,7 @@ export class SharedStore implements ItemStore {
         .commit(rest());
       return succeeded;
     } catch (error) {
-      if (isConclaveError(error) && error.outcome === 'unknown') this.#unknownWrites.set(marker, id);
+      if (isConclaveError(error) && error.outcome === 'unknown') this.#unknownWrites.set(marker, { kind, id });
       if (this.#unknownWrites.size > unknownWritesMax) this.#unknownWrites.delete(this.#unknownWrites.keys().next().value as string);
       throw error;
     }
@@ -329,8 +331,8 @@ export class SharedStore implements ItemStore {
 
   /** Uses up the markers of earlier writes to an item, so that none of them can apply after this call. */
   async #endUnknownWrites(id: string, { rest }: Call): Promise<void> {
-    for (const [marker, itemId] of this.#unknownWrites) {
-      if (itemId !== id) continue;
+    for (const [marker, write] of this.#unknownWrites) {
+      if (write.id !== id) continue;
       try {
         await this.#space
           .txn()

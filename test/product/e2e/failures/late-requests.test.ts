@@ -56,6 +56,40 @@ test('a timer that was removed does not come back with the first request of its 
   expect(await mails.counts()).toMatchObject({ waiting: 0 });
 });
 
+async function fill(client: Client): Promise<void> {
+  const write = async (): Promise<never> => {
+    for (;;) await client.put('filler', 'x'.repeat(100_000));
+  };
+  await expect(write()).rejects.toMatchObject({ code: 'no-space' });
+  await expect.poll(() => client.maintenance.alarms(), { timeout: 60_000 }).toHaveLength(1);
+}
+
+test('a full store does not call a timer gone while the request of its add may still arrive', async () => {
+  await using server = await startServer({ quotaBackendBytes: 2 ** 21 });
+  const patience = new AbortController();
+  const wire = delaying(server.transport, 'ada@example.com', () => patience.abort());
+  await using client = await connectOver(wire.transport);
+  const mails = await queue(client, 'mails');
+  await mails.add('other', { id: '8' });
+  await expect(mails.add('ada@example.com', { id: '7', signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
+  await fill(client);
+  await expect(mails.remove('7')).rejects.toMatchObject({ code: 'no-space', outcome: 'not-applied' });
+  expect(await mails.remove('8')).toMatchObject({ isRemoved: true });
+});
+
+test('a remove with an unknown outcome can be repeated in a full store', async () => {
+  await using server = await startServer({ quotaBackendBytes: 2 ** 21 });
+  const patience = new AbortController();
+  const wire = delaying(server.transport, 'conclave/once/', () => patience.abort());
+  await using direct = await connectOver(server.transport);
+  await (await queue(direct, 'mails')).add('ada', { id: '7' });
+  await using client = await connectOver(wire.transport);
+  const mails = await queue(client, 'mails');
+  await expect(mails.remove('7', { signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
+  await fill(direct);
+  expect(await mails.remove('7')).toMatchObject({ isRemoved: true });
+});
+
 test('a late request of remove does not take an item that was added again', async () => {
   await using server = await startServer();
   const patience = new AbortController();
