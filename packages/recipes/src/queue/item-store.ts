@@ -98,7 +98,8 @@ interface Call {
 
 /** Transaction that changes one item. */
 interface Write {
-  readonly kind: 'add' | 'remove';
+  /** Only a creation can still apply after the item has changed. */
+  readonly kind: 'create' | 'replace' | 'remove';
   readonly id: string;
   readonly marker: string;
   readonly conditions: readonly Comparison[];
@@ -120,6 +121,11 @@ export function notReplaceable({ name }: StoreInit, id: string, state: 'running'
   const cure = state === 'dead' ? 'remove it first' : 'add it again when the attempt has ended, or use another id';
   const message = `the item "${id}" of the queue "${name}" ${cause}, so it was not replaced: ${cure}`;
   return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { state } });
+}
+
+function mayStillArrive({ name }: StoreInit, id: string): ConclaveError {
+  const cause = `the item "${id}" is not in the queue "${name}", but an earlier add may still arrive, and the full store cannot record its removal`;
+  return new ConclaveError({ code: 'no-space', message: `${cause}: remove it again when the store has room`, outcome: 'not-applied' });
 }
 
 /** Returns the conditions that an item is still as it was found. */
@@ -250,7 +256,7 @@ export class SharedStore implements ItemStore {
       else if (old.entry !== undefined && old.entry.key !== place) operations.push(del(old.entry.keyBytes));
       operations.push(put(place, JSON.stringify(entry)));
       if (delayMs === 0) operations.push(put(tail, ''));
-      if (await this.#write({ kind: 'add', id, marker, conditions, operations }, call)) {
+      if (await this.#write({ kind: old === undefined ? 'create' : 'replace', id, marker, conditions, operations }, call)) {
         const version = added?.version ?? 0n;
         if (old === undefined && version >= this.#reached) this.#reached = version + 1n;
         this.#noteArrival(addition, hasConsumer);
@@ -285,13 +291,14 @@ export class SharedStore implements ItemStore {
 
   async #remove({ id, unique }: Removal, call: Call): Promise<QueueRemoved['state']> {
     await this.#endUnknownWrites(id, call).catch((error: unknown) => {
-      // A full store refuses the markers. An earlier add could still arrive once it has room again, and bring the item back.
-      const mayComeBack = [...this.#unknownWrites.values()].some((write) => write.id === id && write.kind === 'add');
-      if (mayComeBack || !isConclaveError(error, 'no-space')) throw error;
+      // A full store refuses the markers, and must still let the item be deleted.
+      if (!isConclaveError(error, 'no-space')) throw error;
     });
     for (let round = 0; ; round++) {
       const found = await locate(this.#space, id, call.rest);
       const state = stateIn(found);
+      if (state === 'gone' && [...this.#unknownWrites.values()].some((write) => write.id === id && write.kind === 'create'))
+        throw mayStillArrive(this.#init, id);
       if (state === 'gone' || state === 'running') return state;
       const conditions = unchanged(found);
       const operations = [del(valueKey(id)), ...(found.entry === undefined ? [] : [del(found.entry.keyBytes)])];

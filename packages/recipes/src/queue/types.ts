@@ -162,7 +162,7 @@ export interface WorkQueue<T> {
    * Deletes a waiting, delayed or dead item, and leaves a running one alone. The journal does not record it. To find the item, the
    * server visits all waiting and delayed ones. After an error with the outcome `unknown`, the item may have been removed.
    *
-   * @throws ConclaveError `no-space` if the store is full, and an `add` of this id has ended with the outcome `unknown`.
+   * @throws ConclaveError `no-space` if the store is full, and the item is missing after an `add` on this object with the outcome `unknown`.
    * Also `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
    */
   remove(id: string, options?: CallOptions): Promise<QueueRemoved>;

@@ -77,6 +77,23 @@ test('a full store does not call a timer gone while the request of its add may s
   expect(await mails.remove('8')).toMatchObject({ isRemoved: true });
 });
 
+test.each([
+  ['an add that has arrived', false],
+  ['a replacement that is under way', true],
+])('a full store removes a timer after %s with an unknown outcome', async (_, replace) => {
+  await using server = await startServer({ quotaBackendBytes: 2 ** 21 });
+  const patience = new AbortController();
+  const wire = delaying(server.transport, 'ada@example.com', () => patience.abort());
+  await using client = await connectOver(wire.transport);
+  const mails = await queue(client, 'mails');
+  if (replace) await mails.add('first', { id: '7' });
+  await expect(mails.add('ada@example.com', { id: '7', replace, signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
+  if (!replace) await wire.deliver();
+  await fill(client);
+  expect(await mails.remove('7')).toMatchObject({ isRemoved: true });
+  expect(await mails.counts()).toMatchObject({ waiting: 0 });
+});
+
 test('a remove with an unknown outcome can be repeated in a full store', async () => {
   await using server = await startServer({ quotaBackendBytes: 2 ** 21 });
   const patience = new AbortController();
