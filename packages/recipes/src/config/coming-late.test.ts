@@ -3,7 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type Config, type ConfigOptions, config } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, ConclaveError, del, prefix, put } from '@conclave/sdk';
+import { type Client, ConclaveError, del, type Middleware, prefix, put } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
@@ -45,6 +45,16 @@ async function start(options: Partial<ConfigOptions> = {}, own = client): Promis
   const settings = await c.run(config(own, 'cart', { schema: strict, defaults, ...options }));
   await c.advance(300);
   return settings;
+}
+
+async function callsOf(work: (counted: Client) => Promise<unknown>): Promise<number> {
+  let calls = 0;
+  const count: Middleware = (_, next) => {
+    calls++;
+    return next();
+  };
+  await work(await c.client({ middleware: [count] }));
+  return calls;
 }
 
 const isMixed = ({ state }: Config<unknown>): boolean => state.issues.some(({ reason }) => reason.includes('uses the other settings'));
@@ -219,17 +229,7 @@ describe('after a price of 10 EUR', () => {
     await open({ report });
     await write(yen);
     for (let other = 1; other <= 30; other++) await write({ other });
-    let calls = 0;
-    const counted = await c.client({
-      middleware: [
-        (_, next) => {
-          calls++;
-          return next();
-        },
-      ],
-    });
-    await open({}, counted);
-    expect(calls).toBeLessThanOrEqual(15);
+    expect(await callsOf((counted) => open({}, counted))).toBeLessThanOrEqual(15);
   });
 
   describe('by default', () => {
@@ -340,6 +340,41 @@ describe('after a price of 10 EUR', () => {
       await c.compact();
       await using settings = await start({ cache });
       expect(settings.value).toEqual({ currency: 'EUR', ...value });
+    });
+
+    test('a cache keeps a value that a stricter process has never used, after a compaction', async () => {
+      using dir = new ScratchDir('recovery');
+      const cache = join(dir.path, 'cache.json');
+      const first = await start({ cache });
+      await write({ amount: 500 });
+      await c.run(first.close());
+      await start({ schema: strict.extend({ amount: z.number().max(100) }) });
+      for (const change of [{ amount: 'many' }, { other: 1 }]) await write(change);
+      await c.compact();
+      await using settings = await start({ cache });
+      expect(priceOf(settings)).toBe('500 EUR');
+    });
+
+    test('a process that was cut off ignores an invalid change that nobody has seen, beside an older refusal', async () => {
+      const away = await c.client();
+      const running = await start({}, away);
+      await write({ other: 'many' });
+      c.isolate(away);
+      c.disconnect(away);
+      for (const amount of [11, 12]) await write({ amount });
+      await c.compact();
+      for (const change of [yen, { currency: 'USD' }]) await write(change);
+      c.heal();
+      await c.advance(10_000);
+      expect(priceOf(running)).toBe('12 USD');
+    });
+
+    test('a start does not read the changes since a refusal that is compacted', async () => {
+      await start();
+      for (const change of [{ other: 'many' }, { amount: 11 }]) await write(change);
+      await c.compact();
+      for (let amount = 1; amount <= 30; amount++) await write({ amount });
+      expect(await callsOf((counted) => start({}, counted))).toBeLessThanOrEqual(15);
     });
 
     test('an instance also ignores its own part of a change that others have refused, after a compaction', async () => {

@@ -21,7 +21,7 @@ const retryMs = 2_000;
 /** Time for which a failed start waits for the store to take its cause. */
 const stopMs = 1_000;
 
-/** Keys that are not in use. `since` is the revision of the refused transaction, and `revision` is later if it repeats a deletion. */
+/** Keys that are not in use. `since` is the revision of the refused transaction. `revision` is the same, or that of a repeated deletion. */
 type RefusedKeys = ReadonlyMap<string, { readonly since: bigint; readonly revision: string }>;
 
 interface RefusalKeeperInit {

@@ -31,6 +31,7 @@ export interface Witnesses {
   readonly lasting: readonly bigint[];
   /** Content that the refusing processes have used, if their lasting refusals tell it. */
   readonly used: Stored | undefined;
+  /** Changes that `used` leaves out. */
   readonly open: readonly OpenRefusal[];
   /** Returns `used` if there is no verdict, and a process that has started later uses the whole transaction. */
   verdictOn(change: InvalidChange): 'accepted' | 'refused' | 'used' | undefined;
@@ -42,8 +43,9 @@ export interface Evidence {
   readonly refused: readonly bigint[];
   /** Content without these transactions, which stands in for a compacted history. */
   readonly used: Stored | undefined;
+  /** Changes that `used` leaves out. */
   readonly open: readonly OpenRefusal[];
-  /** Set if this process, its cache or `used` has a part of a transaction with a lasting refusal. */
+  /** Set if `used` cannot be trusted: a part of a refused transaction is in use, or this process knows a newer value. */
   readonly isDisputed: boolean;
   /** Set if other transactions can count as refused too. */
   readonly isAssuming: boolean;
@@ -111,7 +113,10 @@ export class Verdicts {
     const inAnyUse = [inUse, this.#cached, witnesses?.used].flatMap((content) => [...(content?.values() ?? [])]);
     return {
       isAssuming,
-      isDisputed: inAnyUse.some(({ key, revision = 0n }) => lasting.has(revision) && !isAuthorKey(key)),
+      isDisputed: inAnyUse.some(
+        ({ key, revision = 0n }) =>
+          !isAuthorKey(key) && (lasting.has(revision) || revision > (witnesses?.used?.get(key)?.revision ?? revision)),
+      ),
       used: witnesses?.used,
       open: this.#open,
       refused: [...new Set([...own, ...(witnesses?.refused ?? [])])].sort((one, other) => Number(one - other)),

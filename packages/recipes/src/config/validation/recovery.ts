@@ -52,11 +52,10 @@ export class Recovery<T> {
     const { past, validate, known, evidence } = this.#init;
     const { refused, isAssuming } = evidence;
     const used = evidence.isDisputed ? undefined : evidence.used;
-    // Without the history, the old values would come from the memory or the cache, which may be older than a lasting refusal.
-    const isCompacted = used !== undefined && (await past.at((refused[0] as bigint) - 1n)) === undefined;
-    const direct =
-      !isAssuming && !isCompacted && (await this.#repair(past.now.stored, { trusted: known, undo: this.#undo, isNamedOnly: true }));
-    if (direct && (await this.#explains(direct, refused))) return direct;
+    const direct = !isAssuming && (await this.#repair(past.now.stored, { trusted: known, undo: this.#undo, isNamedOnly: true }));
+    // Without the history, the old values come from the memory or the cache, which may be older than a lasting refusal.
+    const isAsRecorded = direct && [...differenceOf(direct.inUse, used ?? direct.inUse).keys()].every(isAuthorKey);
+    if (isAsRecorded && (await this.#explains(direct, refused))) return direct;
     const contents = [past.now];
     let hasFoundStart = false;
     for await (const earlier of past.walk()) {
@@ -90,10 +89,15 @@ export class Recovery<T> {
     const { inUse } = repaired;
     const knownAt = lastWriteOf(known?.values() ?? []);
     const hasUsedDeletion = (key: string): boolean => known?.has(key) === false && (used.get(key)?.revision ?? Infinity) <= knownAt;
+    const issuesOf = async (stored: Stored): Promise<Refused['issues']> => (await validate(stored)).issues ?? [];
+    const otherIssues = await issuesOf(used);
     const refused = [...repaired.refused];
     for (const { revision, changes, isConfirmed } of evidence.open) {
-      const { issues = [] } = await validate(withChanges(inUse, changes));
-      if (issues.length === 0 && (!isConfirmed || [...changes.keys()].some(hasUsedDeletion))) return undefined;
+      const isInvalid = (await issuesOf(withChanges(used, changes))).length > otherIssues.length;
+      // A process that was cut off would have refused the invalid changes that nobody has seen.
+      if (!isConfirmed && (!isInvalid || evidence.isAssuming)) return undefined;
+      if (!isInvalid && [...changes.keys()].some(hasUsedDeletion)) return undefined;
+      const issues = await issuesOf(withChanges(inUse, changes));
       if (!evidence.wasRefused({ revision, changes, issues })) return undefined;
       refused.push(...blame(layout, issues, { before: inUse, after: past.now.stored, changes }));
     }
