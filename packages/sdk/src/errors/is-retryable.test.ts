@@ -5,6 +5,7 @@ test.each<[string, Outcome, boolean]>([
   ['unavailable', 'not-applied', true],
   ['deadline-exceeded', 'unknown', true],
   ['too-many-requests', 'not-applied', true],
+  ['not-supported-for-learner', 'not-applied', true],
   ['internal', 'unknown', true],
   ['internal', 'not-applied', false],
   ['permission-denied', 'not-applied', false],

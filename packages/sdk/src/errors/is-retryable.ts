@@ -7,6 +7,8 @@ const retryable: ReadonlySet<string> = new Set<ErrorCode>([
   // Sent by the server or by a proxy, not caused by the caller's signal.
   'request-canceled',
   'too-many-requests',
+  // While a member is replaced, it may be the only one that a client reaches.
+  'not-supported-for-learner',
 ]);
 
 /** Codes of errors that the caller itself has caused. */
