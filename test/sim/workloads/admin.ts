@@ -8,6 +8,8 @@ import {
   Maintenance,
   type Member as MemberEntry,
   type MethodDescriptor,
+  type PutResponse,
+  type RangeResponse,
   type StatusResponse,
   Watch,
   WatchRequest,
@@ -140,11 +142,11 @@ export class Admin {
     }
   }
 
-  put(member: Member, key: string, value: string): Promise<Answer<unknown>> {
+  put(member: Member, key: string, value: string): Promise<Answer<PutResponse>> {
     return this.call(member, KV.methods.put, { key: Buffer.from(key), value: Buffer.from(value) });
   }
 
-  get(member: Member, key: string): Promise<Answer<{ readonly kvs: readonly { readonly value: Uint8Array }[] }>> {
+  get(member: Member, key: string): Promise<Answer<RangeResponse>> {
     return this.call(member, KV.methods.range, { key: Buffer.from(key) });
   }
 
