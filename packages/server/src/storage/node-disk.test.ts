@@ -134,7 +134,8 @@ test('NodeDisk fails flushes after its worker was closed', async () => {
 });
 
 test('NodeDisk uses a new flush mode from the next flush on', async () => {
-  const disk = new NodeDisk({ runtime, flush: 'inline' });
+  // The clock stands still, because a slow disk would move the last flush to the worker.
+  const disk = new NodeDisk({ runtime: { monotonic: () => 0 }, flush: 'inline' });
   const file = await disk.create(join(dir, 'f'));
   expect(await isDoneAtOnce(file, 0, 'in')).toBe(true);
   disk.setFlush('worker');
