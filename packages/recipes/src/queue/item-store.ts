@@ -297,8 +297,13 @@ export class SharedStore implements ItemStore {
     for (let round = 0; ; round++) {
       const found = await locate(this.#space, id, call.rest);
       const state = stateIn(found);
-      if (state === 'gone' && [...this.#unknownWrites.values()].some((write) => write.id === id && write.kind === 'create'))
-        throw mayStillArrive(this.#init, id);
+      if (state === 'gone' && [...this.#unknownWrites.values()].some((write) => write.id === id && write.kind === 'create')) {
+        // The store was full, or an add has failed since this call began.
+        await this.#endUnknownWrites(id, call).catch((error: unknown) => {
+          throw isConclaveError(error, 'no-space') ? mayStillArrive(this.#init, id) : error;
+        });
+        continue;
+      }
       if (state === 'gone' || state === 'running') return state;
       const conditions = unchanged(found);
       const operations = [del(valueKey(id)), ...(found.entry === undefined ? [] : [del(found.entry.keyBytes)])];

@@ -56,6 +56,22 @@ test('a timer that was removed does not come back with the first request of its 
   expect(await mails.counts()).toMatchObject({ waiting: 0 });
 });
 
+test('a remove right after the abort of an add keeps its request from arriving', async () => {
+  await using server = await startServer();
+  const patience = new AbortController();
+  let removal: Promise<unknown> | undefined;
+  const wire = delaying(server.transport, 'ada@example.com', () => {
+    patience.abort();
+    removal = mails.remove('7');
+  });
+  await using client = await connectOver(wire.transport);
+  const mails = await queue(client, 'mails');
+  await expect(mails.add('ada@example.com', { id: '7', signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
+  expect(await removal).toEqual({ isRemoved: false, state: 'gone' });
+  await wire.deliver();
+  expect(await mails.counts()).toMatchObject({ waiting: 0 });
+});
+
 async function fill(client: Client): Promise<void> {
   const write = async (): Promise<never> => {
     for (;;) await client.put('filler', 'x'.repeat(100_000));
