@@ -24,8 +24,10 @@ export class LastingFailure {
     const hasLasted = this.#streak.fail(now);
     if ((isOutage && !hasLasted) || !this.#streak.takeWarning(now)) return;
     const { log } = this.#runtime;
-    if (isOutage)
-      log.warn({ code: 'CONCLAVE_STORE_UNAVAILABLE', err }, `${this.#subject}; retrying. Check that the store runs and has a leader`);
+    const remedy = isConclaveError(err, 'not-supported-for-learner')
+      ? 'Only a learner answers: give the client the endpoints of all voting members'
+      : 'Check that the store runs and has a leader';
+    if (isOutage) log.warn({ code: 'CONCLAVE_STORE_UNAVAILABLE', err }, `${this.#subject}; retrying. ${remedy}`);
     else log.warn({ code: 'CONCLAVE_CALL_REFUSED', err }, `${this.#subject}; retrying until the cause is removed`);
   }
 

@@ -1,7 +1,7 @@
 import { ConclaveError, type ConclaveErrorInit } from '@conclave/sdk';
 import { retry } from '@conclave/sdk/internal';
 import { VirtualRuntime } from '@conclave/testing';
-import { expect, test } from 'vitest';
+import { expect, test, vi } from 'vitest';
 
 const error = (code: string, outcome: ConclaveErrorInit<string>['outcome'] = 'not-applied'): ConclaveError =>
   new ConclaveError({ code, message: code, outcome });
@@ -47,4 +47,14 @@ test('an abort during a pause ends it with the outcome of the last attempt', asy
   const retried = retry({ runtime }, { signal: controller.signal }, failing(error('unavailable', 'unknown')));
   await expect(runtime.run(retried)).rejects.toMatchObject({ code: 'cancelled', outcome: 'unknown', cause: 'enough' });
   expect(runtime.monotonic()).toBe(10);
+});
+
+test.each([
+  ['unavailable', 'has a leader'],
+  ['not-supported-for-learner', 'all voting members'],
+])('the warning about a call that keeps failing with %s names its remedy', async (code, remedy) => {
+  const warn = vi.fn();
+  const runtime = new VirtualRuntime({ log: { debug: vi.fn(), info: vi.fn(), warn, error: vi.fn() } });
+  await expect(runtime.run(retry({ runtime }, { deadlineMs: 60_000 }, () => Promise.reject(error(code))))).rejects.toMatchObject({ code });
+  expect(warn.mock.calls).toEqual([[expect.objectContaining({ code: 'CONCLAVE_STORE_UNAVAILABLE' }), expect.stringContaining(remedy)]]);
 });
