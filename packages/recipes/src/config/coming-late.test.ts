@@ -280,13 +280,16 @@ describe('after a price of 10 EUR', () => {
       expect(priceOf(settings)).toBe('12 USD');
     });
 
-    test('a refusal counts beside an invalid setting that nobody has seen', async () => {
-      const first = await start();
-      await write(yen);
+    test.each([
+      ['the type of a setting', strict, yen],
+      ['a rule that the other issue hides', strict.refine(({ amount }) => amount < 100), { amount: 500, currency: 'USD' }],
+    ])('a refusal for %s counts beside an invalid setting that nobody has seen', async (_, schema, change) => {
+      const first = await start({ schema });
+      await write(change);
       await c.run(first.close());
       await write({ other: 'many' });
       await c.compact();
-      expect((await start()).value).toEqual({ amount: 10, currency: 'EUR' });
+      expect((await start({ schema })).value).toEqual({ amount: 10, currency: 'EUR' });
     });
 
     test('the valid rest of a refused change stays unused behind more changes than a start replays', async () => {

@@ -93,11 +93,12 @@ export class Recovery<T> {
     const otherIssues = await issuesOf(used);
     const refused = [...repaired.refused];
     for (const { revision, changes, isConfirmed } of evidence.open) {
-      const isInvalid = (await issuesOf(withChanges(used, changes))).length > otherIssues.length;
+      const issues = await issuesOf(withChanges(inUse, changes));
+      // Another issue can hide those of the change: a schema may stop at the first one.
+      const isInvalid = issues.length > 0 || (await issuesOf(withChanges(used, changes))).length > otherIssues.length;
       // A process that was cut off would have refused the invalid changes that nobody has seen.
       if (!isConfirmed && (!isInvalid || evidence.isAssuming)) return undefined;
       if (!isInvalid && [...changes.keys()].some(hasUsedDeletion)) return undefined;
-      const issues = await issuesOf(withChanges(inUse, changes));
       if (!evidence.wasRefused({ revision, changes, issues })) return undefined;
       refused.push(...blame(layout, issues, { before: inUse, after: past.now.stored, changes }));
     }
