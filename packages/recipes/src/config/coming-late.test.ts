@@ -280,6 +280,22 @@ describe('after a price of 10 EUR', () => {
       expect(priceOf(settings)).toBe('12 USD');
     });
 
+    test('a refusal counts beside the cache of a store that was replaced', async () => {
+      using dir = new ScratchDir('recovery');
+      const cache = join(dir.path, 'cache.json');
+      for (let amount = 11; amount <= 50; amount++) await write({ amount, currency: 'EUR' });
+      await c.run((await start({ cache })).close());
+      await c.close();
+      c = await cluster({ size: 1 });
+      client = await c.client();
+      await write({ amount: 10, currency: 'EUR' });
+      await start();
+      for (const change of [yen, { other: 1 }]) await write(change);
+      await c.compact();
+      await using settings = await start({ cache });
+      expect(settings.value).toEqual({ amount: 10, currency: 'EUR', other: 1 });
+    });
+
     test.each([
       ['the type of a setting', strict, yen],
       ['a rule that the other issue hides', strict.refine(({ amount }) => amount < 100), { amount: 500, currency: 'USD' }],

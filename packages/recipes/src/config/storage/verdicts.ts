@@ -111,12 +111,13 @@ export class Verdicts {
     };
     const lasting = new Set(witnesses?.lasting);
     const inAnyUse = [inUse, this.#cached, witnesses?.used].flatMap((content) => [...(content?.values() ?? [])]);
+    // A value that is newer than the refused one comes from a store that was replaced.
+    const isNewer = (key: string, revision: bigint): boolean =>
+      revision > (witnesses?.used?.get(key)?.revision ?? revision) &&
+      this.#open.some((one) => one.changes.has(key) && revision < one.revision);
     return {
       isAssuming,
-      isDisputed: inAnyUse.some(
-        ({ key, revision = 0n }) =>
-          !isAuthorKey(key) && (lasting.has(revision) || revision > (witnesses?.used?.get(key)?.revision ?? revision)),
-      ),
+      isDisputed: inAnyUse.some(({ key, revision = 0n }) => !isAuthorKey(key) && (lasting.has(revision) || isNewer(key, revision))),
       used: witnesses?.used,
       open: this.#open,
       refused: [...new Set([...own, ...(witnesses?.refused ?? [])])].sort((one, other) => Number(one - other)),
