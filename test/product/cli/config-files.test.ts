@@ -5,7 +5,7 @@ import { beforeEach, expect, test } from 'vitest';
 import { inProcess, wordsOf } from './conclave.ts';
 import { setUpStore } from './set-up-store.ts';
 
-const { url, scratch } = await setUpStore('config-files');
+const { url, client, scratch } = await setUpStore('config-files');
 let tests = 0;
 beforeEach(() => void tests++);
 
@@ -80,6 +80,14 @@ test('an undo after a pipeline says that it reverts only the prune, and names th
   expect(stdout).toContain('Only this import is undone');
   await run(`${/changes undo \d+/.exec(stdout)?.[0]} --yes`);
   expect((await run('config export cart')).stdout).toBe('a: 1\nb: 1\n');
+});
+
+test('an undo says why a change by another client is unknown after a compaction', async () => {
+  const { revision } = await client.put(`test-${tests}/conclave/config/1/service/default/cart/a`, '1');
+  expect(await run(`changes undo ${revision} --dry-run`)).toMatchObject({ code: 0 });
+  await run('put unrelated x');
+  await run('compact --yes');
+  expect(await run(`changes undo ${revision} --yes`)).toMatchObject(failed(3, 'compacted'));
 });
 
 test('reports drift, and does not prune, while an imported setting that looks secret is missing from the file', async () => {

@@ -94,7 +94,8 @@ export async function readChange(revision: string, cli: Context): Promise<Change
   const list = await (await cli.operations()).changes.list({ before: BigInt(revision) + 1n, limit: 1, ...cli.request });
   if (list.changes[0]?.revision === revision) return list.changes[0];
   assertPermitted(list);
-  throw new Failure('not-found', `there is no change at revision ${revision}`, '"conclave changes" lists them.');
+  const hint = '"conclave changes" lists them. A change by another client, such as etcdctl, is known only until it is compacted.';
+  throw new Failure('not-found', `there is no change at revision ${revision}`, hint);
 }
 
 /** Returns the newest change of a list, or undefined if it is certain that there is none. */
