@@ -111,7 +111,8 @@ export class Verdicts {
     };
     const lasting = new Set(witnesses?.lasting);
     const inAnyUse = [inUse, this.#cached, witnesses?.used].flatMap((content) => [...(content?.values() ?? [])]);
-    // A value that is newer than the refused one comes from a store that was replaced.
+    // Whether a value was written after the old one that a refusal has recorded. A revision above that of the refused change does not
+    // count: it can only come from a store that was replaced.
     const isNewer = (key: string, revision: bigint): boolean =>
       revision > (witnesses?.used?.get(key)?.revision ?? revision) &&
       this.#open.some((one) => one.changes.has(key) && revision < one.revision);

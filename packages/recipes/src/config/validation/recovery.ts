@@ -94,7 +94,7 @@ export class Recovery<T> {
     const refused = [...repaired.refused];
     for (const { revision, changes, isConfirmed } of evidence.open) {
       const issues = await issuesOf(withChanges(inUse, changes));
-      // Another issue can hide those of the change: a schema may stop at the first one.
+      // Counting the issues is not enough, because a schema may stop at the first one.
       const isInvalid = issues.length > 0 || (await issuesOf(withChanges(used, changes))).length > otherIssues.length;
       // A process that was cut off would have refused the invalid changes that nobody has seen.
       if (!isConfirmed && (!isInvalid || evidence.isAssuming)) return undefined;
