@@ -23,8 +23,6 @@ export const withoutWarnings = '--disable-warning=ConclaveWarning';
 
 // Makes the workers spend less time on collecting garbage, and on optimising code that only one test file uses.
 const thrifty = ['--max-semi-space-size=64', '--initial-old-space-size=512', '--single-threaded-gc'];
-// Later versions of V8 refuse this flag.
-if (process.versions.node.startsWith('20.')) thrifty.push('--interrupt-budget=1000000');
 
 export default defineConfig({
   resolve: { conditions },
@@ -48,6 +46,6 @@ export default defineConfig({
     isolate: false,
     // Keeps transformed sources on disk, because the proofs start Vitest about sixty times.
     // After you move the source of an entry point, run `npx vitest --clearCache`.
-    experimental: { fsModuleCache: true },
+    fsModuleCache: true,
   },
 });

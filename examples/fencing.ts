@@ -51,7 +51,7 @@ if (role === '--first') {
     if (!(error instanceof pg.DatabaseError && error.code === 'ZF001')) throw error;
     console.log(`the first holder wakes up, and is refused: ${error.message}`);
   });
-  process.disconnect();
+  process.disconnect?.();
 } else {
   await using store = await openStore();
   await db.query(readFileSync(new URL('fencing.sql', import.meta.url), 'utf8'));

@@ -31,7 +31,7 @@ function entryPointsOf(packageDir: string): readonly EntryPoint[] {
 }
 
 function configOf({ packageDir, types, report }: EntryPoint): ExtractorConfig {
-  const compilerOptions = { module: 'nodenext', target: 'es2023', lib: ['es2023', 'esnext.disposable'], types: ['node'], strict: true };
+  const compilerOptions = { module: 'nodenext', target: 'esnext', lib: ['esnext'], types: ['node'], strict: true, skipLibCheck: true };
   const configObject: IConfigFile = {
     projectFolder: resolve('.'),
     mainEntryPointFilePath: types,

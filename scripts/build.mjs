@@ -122,7 +122,11 @@ async function bundleCommonJs(dir) {
   const { rolldown } = await import('rolldown');
   const input = Object.fromEntries(entries.map((entry) => [basename(entry.default, '.cjs'), `./${join(dir, entry.import)}`]));
   // Libraries that exist only as ES modules are converted too.
-  const bundled = await rolldown({ input, platform: 'node', external: /^(?!\w:|(cborg|jose|tinyqueue|asn1js|@peculiar)(\/|$))[^./#]/ });
+  const bundled = await rolldown({
+    input,
+    platform: 'node',
+    external: /^(?!\w:|(cborg|cockatiel|jose|tinyqueue|asn1js|@peculiar)(\/|$))[^./#]/,
+  });
   await bundled.write({
     dir: join(dir, 'dist', 'cjs'),
     format: 'cjs',

@@ -111,7 +111,7 @@ const parts: readonly Part[] = [
   { name: 'dead code (knip)', run: () => tool('knip', 'knip', ['--no-progress'], true).ok },
   {
     name: 'generated code',
-    run: () => spawnSync(process.execPath, ['--import', 'tsx', 'scripts/generate.ts', '--check'], { stdio: 'inherit' }).status === 0,
+    run: () => spawnSync(process.execPath, ['scripts/generate.ts', '--check'], { stdio: 'inherit' }).status === 0,
   },
   {
     name: 'api reports',

@@ -1,8 +1,8 @@
 /**
  * Generates the message codec of @conclave/protocol from its .proto files.
  *
- *     node --import tsx scripts/generate.ts           write the changed files
- *     node --import tsx scripts/generate.ts --check   write nothing; fail if a file is outdated
+ *     node scripts/generate.ts           write the changed files
+ *     node scripts/generate.ts --check   write nothing; fail if a file is outdated
  *
  * Each .proto file becomes one TypeScript file in src/gen. src/gen/descriptors.ts holds the descriptors of all.
  * packages/protocol/DESIGN.md describes the generated code, and why no library generates it.

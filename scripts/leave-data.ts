@@ -1,7 +1,7 @@
 /**
  * Creates the data dirs in test/product/e2e/server/testdata with the server of an earlier commit, which it builds from the history.
  *
- *     node --conditions=@conclave/source --import tsx scripts/leave-data.ts COMMIT FOLDER [full-disk]
+ *     node --conditions=@conclave/source scripts/leave-data.ts COMMIT FOLDER [full-disk]
  *
  * FOLDER receives the data dir of a server that was shut down and that of a server that was killed, with compressed files. A JSON
  * file next to each lists the content as that server returns it. With `full-disk`, it also receives one whose disk was full.

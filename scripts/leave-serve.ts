@@ -1,7 +1,7 @@
 /**
  * Creates the files of `conclave serve` in test/product/e2e/server/testdata with an earlier commit, which it builds from the history.
  *
- *     node --conditions=@conclave/source --import tsx scripts/leave-serve.ts COMMIT FOLDER [backups]
+ *     node --conditions=@conclave/source scripts/leave-serve.ts COMMIT FOLDER [backups]
  *
  * FOLDER receives the data dir of a machine that was killed, or with `backups` a plain and an encrypted backup of it. `serve.json` has
  * the secret, the URL of a service, and the content.

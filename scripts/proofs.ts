@@ -50,7 +50,7 @@ interface Part {
 }
 
 const vitest = 'node_modules/vitest/vitest.mjs';
-const onSources = ['--conditions=@conclave/source', '--import', 'tsx'];
+const onSources = ['--conditions=@conclave/source'];
 const proofs = [vitest, 'run', '--config', 'vitest.proofs.config.ts'];
 // Loading the browser's driver or the command anew for each file takes seconds.
 const proofsInOneProcess = [...proofs, '--no-isolate'];

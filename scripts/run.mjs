@@ -65,7 +65,7 @@ function ensureExample(name) {
   process.exit(name === undefined ? 0 : 2);
 }
 
-const onSources = ['--conditions=@conclave/source', '--import', 'tsx'];
+const onSources = ['--conditions=@conclave/source'];
 const script = (file) => run(process.execPath, [...onSources, file, ...args]);
 const vitest = (vitestArgs, env = {}) => tool('vitest', 'vitest', ['run', ...vitestArgs], { env: { ...process.env, ...env } });
 
@@ -122,7 +122,7 @@ const tasks = {
     ensureBuilt();
     const [name, ...url] = args;
     // Without the condition for sources, so that the example uses the built packages, as an application does.
-    run(process.execPath, ['--import', 'tsx', join('examples', `${name}.ts`), ...url]);
+    run(process.execPath, [join('examples', `${name}.ts`), ...url]);
   },
   examples: () => {
     ensureBuilt();

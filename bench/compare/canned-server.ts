@@ -23,7 +23,7 @@ export class CannedServer implements AsyncDisposable {
     }
     this.#watch = responses;
     this.#server = createServer();
-    this.#server.on('stream', (stream, { ':path': path }) => this.#answer(stream, `${path}`));
+    this.#server.on('stream', (stream: ServerHttp2Stream, { ':path': path }) => this.#answer(stream, `${path}`));
   }
 
   static async start(keys: number, keyBytes: number, events: number, eventBytes: number): Promise<CannedServer> {

@@ -1,5 +1,5 @@
 // A service in Express, with a task of node-cron.
-// While `conclave dev` runs, start it several times with `npx tsx express.mts`, and stop any of them.
+// While `conclave dev` runs, start it several times with `node express.mts`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
 import type { AddressInfo } from 'node:net';
 import { registerServer } from '@conclave/frameworks';

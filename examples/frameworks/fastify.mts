@@ -1,4 +1,4 @@
-// A service in Fastify. While `conclave dev` runs, start it several times with `npx tsx fastify.mts`, and stop any of them.
+// A service in Fastify. While `conclave dev` runs, start it several times with `node fastify.mts`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
 import type { AddressInfo } from 'node:net';
 import conclavePlugin from '@conclave/frameworks/fastify';

@@ -1,4 +1,4 @@
-// A service in Hono. While `conclave dev` runs, start it several times with `npx tsx hono.mts`, and stop any of them.
+// A service in Hono. While `conclave dev` runs, start it several times with `node hono.mts`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
 import type { AddressInfo } from 'node:net';
 import { registerServer } from '@conclave/frameworks';

@@ -1,4 +1,4 @@
-// A service in plain node:http. While `conclave dev` runs, start it several times with `npx tsx http.mts`, and stop any of them.
+// A service in plain node:http. While `conclave dev` runs, start it several times with `node http.mts`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
 
 import { createServer, type IncomingMessage } from 'node:http';

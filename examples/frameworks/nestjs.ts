@@ -1,4 +1,5 @@
-// A service in NestJS. While `conclave dev` runs, start it several times with `npx tsx nestjs.ts`, and stop any of them.
+// A service in NestJS, whose decorators need the compiler: run `npx tsc`.
+// While `conclave dev` runs, start it several times with `node dist/nestjs.js`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
 import type { AddressInfo } from 'node:net';
 import { ConclaveModule, InjectSettings, Locked, Scheduled } from '@conclave/frameworks/nestjs';

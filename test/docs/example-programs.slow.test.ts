@@ -1,4 +1,4 @@
-// Runs the programs in examples/ as `npm run example` does: with tsx, on the built packages.
+// Runs the programs in examples/ as `npm run example` does: on the built packages.
 import { execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
@@ -108,7 +108,7 @@ function node(...args: string[]): Promise<{ readonly stdout: string; readonly st
 }
 
 async function expectOutput(name: string, ...url: string[]): Promise<void> {
-  const { stdout, stderr } = await node('--import', 'tsx', `examples/${name}.ts`, ...url);
+  const { stdout, stderr } = await node(`examples/${name}.ts`, ...url);
   expect(stderr).toBe('');
   expect(stdout.trimEnd().split('\n')).toEqual(outputs[name]);
 }

@@ -3,7 +3,7 @@ import { createFileRegistry, type DescField, type DescMessage, fromBinary, type 
 import { type ReflectMessage, reflect } from '@bufbuild/protobuf/reflect';
 import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
 import { repetitions } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { descriptorSet } from './gen/descriptors.ts';
 import * as protocol from './index.ts';
@@ -180,8 +180,8 @@ const malformed = expect.objectContaining({ code: 'malformed-message' });
 describe.each(descs.map((desc) => [desc.typeName, desc] as const))('%s', (_name, desc) => {
   const type = typeOf(desc);
 
-  test('is encoded to the same bytes as by protobuf-es, and decoded again', () => {
-    fc.assert(
+  test('is encoded to the same bytes as by protobuf-es, and decoded again', async () => {
+    await fc.assert(
       fc.property(arbitraryMessage(desc, 3), (message) => {
         const bytes = type.encode(message);
         expectEqual(bytes, oracleEncode(desc, message));
@@ -193,8 +193,8 @@ describe.each(descs.map((desc) => [desc.typeName, desc] as const))('%s', (_name,
     );
   });
 
-  test('is decoded as by protobuf-es, with saturated counters', () => {
-    fc.assert(
+  test('is decoded as by protobuf-es, with saturated counters', async () => {
+    await fc.assert(
       fc.property(arbitraryMessage(desc, 3, true), (message) => {
         const bytes = oracleEncode(desc, message);
         expectEqual(type.decode(bytes), oracleDecode(desc, bytes));
@@ -203,8 +203,8 @@ describe.each(descs.map((desc) => [desc.typeName, desc] as const))('%s', (_name,
     );
   });
 
-  test('always has every property, in the same order', () => {
-    fc.assert(
+  test('always has every property, in the same order', async () => {
+    await fc.assert(
       fc.property(arbitraryMessage(desc, 1), (message) => {
         const names = Object.keys(type.create());
         expect(Object.keys(type.decode(type.encode(message)))).toEqual(names);
@@ -214,8 +214,8 @@ describe.each(descs.map((desc) => [desc.typeName, desc] as const))('%s', (_name,
     );
   });
 
-  test('is decoded or rejected when truncated at any byte or changed in any byte', () => {
-    fc.assert(
+  test('is decoded or rejected when truncated at any byte or changed in any byte', async () => {
+    await fc.assert(
       fc.property(arbitraryMessage(desc, 2), fc.nat(255), (message, noise) => {
         const bytes = type.encode(message).slice(0, 2000);
         for (let length = 0; length < bytes.length; length++) {
@@ -229,21 +229,21 @@ describe.each(descs.map((desc) => [desc.typeName, desc] as const))('%s', (_name,
     );
   });
 
-  test('is decoded from random bytes, or rejected', () => {
-    fc.assert(
+  test('is decoded from random bytes, or rejected', async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 60 }), (bytes) => decodesOrRefuses(type, bytes)),
       { numRuns: 200 },
     );
   });
 
-  test('skips unknown fields', () => {
+  test('skips unknown fields', async () => {
     const unknown = concat(
       bytesOf(0xc0, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01),
       bytesOf(0xc1, 0x3e, 1, 2, 3, 4, 5, 6, 7, 8),
       bytesOf(0xc2, 0x3e, 3, 1, 2, 3),
       bytesOf(0xc5, 0x3e, 1, 2, 3, 4),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(arbitraryMessage(desc, 2), (message) => {
         const known = type.encode(message);
         expectEqual(type.decode(concat(unknown, known)), message);

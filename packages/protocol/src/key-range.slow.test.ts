@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { allKeys, compareBytes, KeyRange, prefixEnd } from './index.ts';
 
@@ -27,8 +27,8 @@ function means(key: Uint8Array, rangeEnd: Uint8Array, candidate: Uint8Array): bo
 const wireRange = fc.tuple(bound, bound);
 const startsWith = (key: Uint8Array, prefix: Uint8Array): boolean => Buffer.compare(key.subarray(0, prefix.length), prefix) === 0;
 
-test('compareBytes gives the same order as Buffer.compare', () => {
-  fc.assert(
+test('compareBytes gives the same order as Buffer.compare', async () => {
+  await fc.assert(
     fc.property(keyBytes(5), keyBytes(5), (a, b) => {
       expect(Math.sign(compareBytes(a, b))).toBe(Buffer.compare(a, b));
     }),
@@ -57,8 +57,8 @@ describe('prefixEnd', () => {
     expect(prefix).toEqual(Buffer.from([1, 2]));
   });
 
-  test('selects exactly the keys that start with the prefix', () => {
-    fc.assert(
+  test('selects exactly the keys that start with the prefix', async () => {
+    await fc.assert(
       fc.property(bound, (prefix) => {
         const range = KeyRange.prefix(prefix);
         // Keys are never empty, so the range of all keys starts at the lowest non-empty key.
@@ -69,8 +69,8 @@ describe('prefixEnd', () => {
 });
 
 describe('KeyRange', () => {
-  test('keeps the wire form unchanged', () => {
-    fc.assert(
+  test('keeps the wire form unchanged', async () => {
+    await fc.assert(
       fc.property(wireRange, ([key, rangeEnd]) => {
         const range = KeyRange.fromWire(key, rangeEnd);
         expect(range.key).toBe(key);
@@ -80,8 +80,8 @@ describe('KeyRange', () => {
     );
   });
 
-  test('contains the keys of the wire form, and is empty if there are none', () => {
-    fc.assert(
+  test('contains the keys of the wire form, and is empty if there are none', async () => {
+    await fc.assert(
       fc.property(wireRange, ([key, rangeEnd]) => {
         const range = KeyRange.fromWire(key, rangeEnd);
         const members = universe.filter((candidate) => means(key, rangeEnd, candidate));
@@ -91,8 +91,8 @@ describe('KeyRange', () => {
     );
   });
 
-  test('covers and overlaps other ranges according to their keys', () => {
-    fc.assert(
+  test('covers and overlaps other ranges according to their keys', async () => {
+    await fc.assert(
       fc.property(wireRange, wireRange, ([keyA, endA], [keyB, endB]) => {
         const a = KeyRange.fromWire(keyA, endA);
         const b = KeyRange.fromWire(keyB, endB);

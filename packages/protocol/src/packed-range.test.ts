@@ -8,7 +8,7 @@ import {
   RangeStreamResponse,
   unpackKeys,
 } from '@conclave/protocol';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 
 const kv = fc.record({
@@ -29,7 +29,7 @@ const response = fc.record({
 
 const encoded = (kvs: readonly KeyValue[]): Buffer => Buffer.from(RangeResponse.encode({ kvs }));
 
-test('contains the same data as the message, in parts', () => {
+test('contains the same data as the message, in parts', async () => {
   const check = (message: Init<RangeResponse>): void => {
     const bytes = RangeResponse.encode(message);
     const { kvs, ...rest } = RangeResponse.decode(bytes);
@@ -38,7 +38,7 @@ test('contains the same data as the message, in parts', () => {
       expect(encoded(packed.parts.flatMap(unpackKeys)).equals(encoded(kvs))).toBe(true);
     }
   };
-  fc.assert(fc.property(response, check), { numRuns: 100 });
+  await fc.assert(fc.property(response, check), { numRuns: 100 });
 });
 
 test('has small parts, whose keys do not keep the message in memory', () => {

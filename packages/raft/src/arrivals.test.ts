@@ -1,10 +1,10 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { Arrivals } from './arrivals.ts';
 
 describe('Arrivals', () => {
-  it('accepts each message once, in any order', () => {
-    fc.assert(
+  it('accepts each message once, in any order', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.integer({ min: 1, max: 900 })), (numbers) => {
         const arrivals = new Arrivals();
         const taken = numbers.filter((number) => arrivals.isNew(1, number));

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { changedConfState, decodeConfChange, encodeConfChange } from './conf-change.ts';
 import type { ConfChange } from './types.ts';
@@ -10,8 +10,8 @@ const changes: fc.Arbitrary<ConfChange> = fc.record({
 });
 
 describe('membership changes', () => {
-  it('are decoded as they were encoded', () => {
-    fc.assert(
+  it('are decoded as they were encoded', async () => {
+    await fc.assert(
       fc.property(changes, (change) => {
         expect(decodeConfChange(encodeConfChange(change))).toEqual(change);
       }),
@@ -25,8 +25,8 @@ describe('membership changes', () => {
     for (const type of [0, 5, 255]) expect(() => decodeConfChange(Uint8Array.of(1, type, ...bytes.subarray(2)))).toThrow(`type ${type}`);
   });
 
-  it('list each member once, and change the number of voters by at most one', () => {
-    fc.assert(
+  it('list each member once, and change the number of voters by at most one', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.tuple(changes, fc.bigInt({ min: 1n, max: 4n }))), (list) => {
         let conf = { voters: [1n], learners: [] } as ReturnType<typeof changedConfState>;
         for (const [change, member] of list) {

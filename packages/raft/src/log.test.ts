@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { RaftLog } from './log.ts';
 import type { Entry, StorageAppendResponse } from './types.ts';
@@ -33,7 +33,7 @@ class Disk {
 }
 
 describe('RaftLog', () => {
-  it('counts an entry as durable only if no pending write can remove it from the disk', () => {
+  it('counts an entry as durable only if no pending write can remove it from the disk', async () => {
     // A leader sends entries from `prev` on, some of them new and some repeated from older terms. Writes and flushes
     // follow.
     const command = fc.oneof(
@@ -42,7 +42,7 @@ describe('RaftLog', () => {
       fc.constant({ kind: 'flush' as const }),
     );
     let checks = 0;
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(command, { maxLength: 40 }), (commands) => {
         const log = new RaftLog(start, [], 0, 0);
         const disk = new Disk();
@@ -119,9 +119,9 @@ describe('RaftLog', () => {
     expect([log.compactedIndex, log.lastTerm, log.append(3, 'normal', data).index]).toEqual([3, 2, 4]);
   });
 
-  it('finds the end of a batch and the compaction index that counting finds', () => {
+  it('finds the end of a batch and the compaction index that counting finds', async () => {
     const sizes = fc.array(fc.nat(5), { minLength: 1, maxLength: 12 });
-    fc.assert(
+    await fc.assert(
       fc.property(sizes, fc.nat(12), fc.nat(12), fc.nat(20), fc.nat(12), (list, compacted, from, maxBytes, maxEntries) => {
         const entries = list.map((size, at): Entry => ({ term: 1, index: at + 1, type: 'normal', data: new Uint8Array(size) }));
         const log = new RaftLog(start, entries, list.length, 0);
@@ -144,8 +144,8 @@ describe('RaftLog', () => {
     );
   });
 
-  it('finds the last index up to a term that a linear search finds', () => {
-    fc.assert(
+  it('finds the last index up to a term that a linear search finds', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.nat(3), { maxLength: 10 }), fc.nat(12), fc.nat(8), (steps, index, term) => {
         let last = 1;
         const entries = steps.map((step, at) => {

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { quorumReached, quorumSize, voteResult } from './quorum.ts';
 
@@ -13,8 +13,8 @@ describe('quorums', () => {
     }
   });
 
-  it('reach the highest value that counting the voters finds', () => {
-    fc.assert(
+  it('reach the highest value that counting the voters finds', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.nat(9), { maxLength: 7 }), (reached) => {
         const isReached = (value: number): boolean => reached.filter((each) => each >= value).length >= quorumSize(reached.length);
         const highest = Array.from({ length: 10 }, (_, at) => 9 - at).find(isReached) ?? 0;
@@ -23,9 +23,9 @@ describe('quorums', () => {
     );
   });
 
-  it('decide a vote as soon as the missing answers cannot change it', () => {
+  it('decide a vote as soon as the missing answers cannot change it', async () => {
     const answers = fc.dictionary(fc.nat(9).map(String), fc.boolean());
-    fc.assert(
+    await fc.assert(
       fc.property(voters, answers, (members, record) => {
         const votes = new Map(Object.entries(record).map(([voter, granted]) => [BigInt(voter), granted]));
         const missing = members.filter((voter) => !votes.has(voter)).length;

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { Scenario } from '../test/scenario.ts';
 import type { RaftConfig } from './config.ts';
@@ -152,9 +152,9 @@ function checkOrder(raft: Raft): void {
 }
 
 describe('a single-member cluster', () => {
-  it('keeps acknowledged entries through every crash, and always gets a leader again', () => {
+  it('keeps acknowledged entries through every crash, and always gets a leader again', async () => {
     let acknowledged = 0;
-    fc.assert(
+    await fc.assert(
       fc.property(steps, (list) => {
         const member = live(list, true);
         acknowledged += member.acknowledged.length;
@@ -167,13 +167,13 @@ describe('a single-member cluster', () => {
     expect(acknowledged).toBeGreaterThan(500);
   });
 
-  it('loses acknowledged entries if the host acknowledges before it writes', () => {
-    const run = (): void =>
+  it('loses acknowledged entries if the host acknowledges before it writes', async () => {
+    const run = (): Promise<void> =>
       fc.assert(
         fc.property(steps, (list) => void live(list, false)),
         { numRuns: 500, seed: 1 },
       );
-    expect(run).toThrow();
+    await expect(run).rejects.toThrow();
   });
 
   it('produces the same output for the same inputs', () => {

@@ -59,7 +59,7 @@ describe.each([
     });
     server.on('stream', (stream, headers) => {
       stream.on('error', () => undefined);
-      if (stream.session !== undefined) onStream(stream, stream.session, headers);
+      if (stream.session !== undefined) onStream(stream as ServerHttp2Stream, stream.session, headers);
     });
     return listening(server, { port: 0, host: '127.0.0.1' });
   }

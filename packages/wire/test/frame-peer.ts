@@ -150,7 +150,7 @@ export class FramePeer extends FrameLog {
       this.isClosed = true;
       this.#notify();
     };
-    socket.on('data', (chunk) => {
+    socket.on('data', (chunk: Buffer) => {
       this.take(chunk);
       this.#notify();
     });

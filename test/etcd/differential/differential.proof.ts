@@ -1,6 +1,6 @@
 import { randomInt } from 'node:crypto';
 import { proofSize } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { DifferenceError, Pair, runSequence } from './pair.ts';
 import { type Command, command, type Position } from './random-command.ts';
@@ -45,11 +45,12 @@ class Run implements AsyncDisposable {
    * @throws with the seed, the command and both responses, and with the smallest sequence found that also fails on new servers
    */
   async round(roundSeed: number): Promise<void> {
-    const property = fc.asyncProperty(sequence, (one) => this.#check(one));
-    await fc.check(property, { seed: roundSeed, numRuns: sequencesARound });
-    if (this.#failure === undefined) return;
-    const smaller = this.#smaller ?? 'none, the failure needs the state of earlier sequences';
-    throw new Error(`SEED=${seed}: ${this.#failure}\n\nsmallest sequence that fails on new servers: ${smaller}`);
+    const property = fc.property(sequence, (one) => this.#check(one));
+    await fc.assert(property, { seed: roundSeed, numRuns: sequencesARound }).catch((error: unknown) => {
+      if (this.#failure === undefined) throw error;
+      const smaller = this.#smaller ?? 'none, the failure needs the state of earlier sequences';
+      throw new Error(`SEED=${seed}: ${this.#failure}\n\nsmallest sequence that fails on new servers: ${smaller}`);
+    });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -13,7 +13,7 @@ import {
   type WatchCreateRequest,
 } from '@conclave/protocol';
 import type { Answer, RawClient } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { bytes } from '../conformance/context.ts';
 import { anyErrorOfBranch, leasesUnordered, rangeByRule, remainingTimeAndKeysUnordered, shown, txnByRule } from './shown.ts';
 

@@ -1,7 +1,7 @@
 // Imports each file of flagd in a folder, such as `config/samples` of flagd's repository, and exports it again. The imported
 // flags, and flagd's evaluator with the export, must give the answers of flagd's evaluator with the original.
 //
-//   node --conditions=@conclave/source --import tsx test/etcd/interop/flagd-files.ts FOLDER
+//   node --conditions=@conclave/source test/etcd/interop/flagd-files.ts FOLDER
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -143,7 +143,7 @@ describe.concurrent('under load', () => {
   test('certificates expire and are renewed', async () => {
     // The clients need the wrong clock too, and a process gets it only at its start.
     using clock = new ProcessFaults();
-    const args = ['--conditions=@conclave/source', '--import', 'tsx', 'test/faults/serve/clocks.ts'];
+    const args = ['--conditions=@conclave/source', 'test/faults/serve/clocks.ts'];
     const child = spawn(process.execPath, args, {
       env: { ...process.env, ...clock.environment },
       stdio: ['ignore', 'ignore', 'pipe', 'ipc'],

@@ -37,7 +37,7 @@ test(`backs up and restores ${keyCount} keys in bounded memory, across a defragm
   await timed(`restore of ${statSync(file).size} bytes`, promisify(execFile)(process.execPath, restore));
 
   const child = fork(fileURLToPath(new URL('./measured-server.ts', import.meta.url)), [dataDir], {
-    execArgv: ['--conditions=@conclave/source', '--import', 'tsx'],
+    execArgv: ['--conditions=@conclave/source'],
   });
   const anonymousMb = (): number => Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${child.pid}/status`, 'utf8'))?.[1]) / 1024;
   const lateness = async (): Promise<Lateness> => {

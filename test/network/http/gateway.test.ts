@@ -65,7 +65,7 @@ for (const { version, title, isSkipped, start } of httpTargets) {
     test('a WebSocket carries a stream in both directions', async () => {
       const socket = new WebSocket(`${url}/v3/watch`, { origin: url });
       const messages = on(socket, 'message');
-      const next = async (): Promise<unknown> => JSON.parse(String((await messages.next()).value[0])).result;
+      const next = async (): Promise<unknown> => JSON.parse(String((await messages.next()).value?.[0])).result;
       await once(socket, 'open');
       socket.send(JSON.stringify({ create_request: { key, watch_id: 3 } }));
       expect(await next()).toMatchObject({ watch_id: '3', created: true });

@@ -73,7 +73,7 @@ export class FloodedServers implements Disposable {
 }
 
 function start(...args: readonly string[]): ChildProcess {
-  return fork('test/network/http2/flood.ts', args, { execArgv: ['--conditions=@conclave/source', '--import', 'tsx'] });
+  return fork('test/network/http2/flood.ts', args, { execArgv: ['--conditions=@conclave/source'] });
 }
 
 async function serve(): Promise<Served> {

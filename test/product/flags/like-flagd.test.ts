@@ -13,7 +13,7 @@ import { type FlagDetails, flags } from '@conclave/recipes';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { FlagdCore } from '@openfeature/flagd-core';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import { answersOf, defaults, now, oddIds, randomContexts, randomFlags, runs, store } from './random-flags.ts';
 
@@ -52,7 +52,7 @@ test('random rules give the values and details of flagd-core, and their text nev
   const reasons = new Set<unknown>();
   let projects = 0;
   const contexts = fc.array(randomContexts(false), { minLength: 1, maxLength: 24, size: 'max' });
-  const property = fc.asyncProperty(randomFlags(false), contexts, async (flag, all) => {
+  const property = fc.property(randomFlags(false), contexts, async (flag, all) => {
     const project = `random-${projects++}`;
     await store(client, project, flag);
     await using ours = await flags(client, project);

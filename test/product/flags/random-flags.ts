@@ -2,7 +2,7 @@
 import type { FlagContext, FlagDetails, FlagReader } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
 import { repetitions } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 type Any = fc.Arbitrary<unknown>;
 

@@ -13,7 +13,7 @@ import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 const guide = 'docs/guides/locks.md';
 const [sql = ''] = blocksOf(guide, ['sql']);
 const [output = ''] = blocksOf(guide, ['text']);
-const program = ['--import', 'tsx', 'examples/fencing.ts'];
+const program = ['examples/fencing.ts'];
 const dir = mkdtempSync(join(tmpdir(), 'conclave-postgres-'));
 const database = { host: '127.0.0.1', port: await freePort(), user: 'postgres', database: 'postgres' };
 let postgres: ChildProcess | undefined;

@@ -225,7 +225,7 @@ describe.concurrent('after a signal', () => {
 
 test('waits for a stream of HTTP/2 without adding a listener, and checks its health in that protocol', async () => {
   const server = http2.createServer().listen(0, '127.0.0.1');
-  server.on('stream', (stream, headers) => {
+  server.on('stream', (stream: http2.ServerHttp2Stream, headers) => {
     stream.on('error', () => undefined);
     if (headers[':path'] === '/health') stream.respond({ ':status': 200 }, { endStream: true });
   });

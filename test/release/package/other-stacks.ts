@@ -139,7 +139,7 @@ function checkAnswer(output: string): void {
 }
 
 async function checkBun(project: Project): Promise<void> {
-  await run(process.execPath, ['--import', 'tsx', 'scripts/release.ts', '--out', join(project.dir, 'vendor')]);
+  await run(process.execPath, ['scripts/release.ts', '--out', join(project.dir, 'vendor')]);
   // Bun does not read all of npm's settings.
   project.write('.npmrc', `registry=${await run('npm', ['config', 'get', 'registry'])}`);
   checkAnswer(await project.shell(`bun add ${zod}\n${commandOf('bun add')}`));

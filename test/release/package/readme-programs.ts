@@ -20,12 +20,12 @@ export async function checkReadmePrograms(dir: string): Promise<void> {
     join(dir, 'app.mts'),
     first.replace('await client.close();', (close) => `${pasted}\n${close}`),
   );
-  const output = await run(process.execPath, ['--import', 'tsx', 'app.mts'], { cwd: dir });
+  const output = await run(process.execPath, ['app.mts'], { cwd: dir });
   match(output, /^true$.*^leading true$.*^127\.0\.0\.1:8080$.*^limit 10$.*^ada true$/ms);
 
   await using server = await startServer({ listen: '127.0.0.1:0' });
   writeFileSync(join(dir, 'worker.mts'), blocksOf('README.md', ['ts worker']).join('').replace('127.0.0.1:2379', `${server.endpoints[0]}`));
-  const worker = new Program([process.execPath, '--import', 'tsx', 'worker.mts'], dir);
+  const worker = new Program([process.execPath, 'worker.mts'], dir);
   await worker.says(/sending mail/).finally(() => worker.end());
   equal(await worker.exited, 0, worker.output);
 }

@@ -13,7 +13,7 @@ const guide = readFileSync('docs/guides/installing.md', 'utf8');
 export async function checkRelease(home: string, manager: 'pnpm' | 'yarn', tool: string): Promise<void> {
   const dir = join(home, tool.replaceAll(/\W/g, '-'));
   const shell = await projectFor(dir, [tool]);
-  await run(process.execPath, ['--import', 'tsx', 'scripts/release.ts', '--out', join(dir, 'vendor')]);
+  await run(process.execPath, ['scripts/release.ts', '--out', join(dir, 'vendor')]);
   const command = new RegExp(`^${manager} add \\./vendor.*`, 'm').exec(guide)?.[0];
   if (command === undefined) throw new Error(`the guide has no command "${manager} add"`);
   await shell(command);
@@ -34,7 +34,7 @@ export async function checkReleaseAtUrl(home: string): Promise<void> {
   await new Promise<void>((resolve) => files.listen(0, '127.0.0.1', resolve));
   try {
     const base = `http://127.0.0.1:${(files.address() as AddressInfo).port}`;
-    await run(process.execPath, ['--import', 'tsx', 'scripts/release.ts', base, folder]);
+    await run(process.execPath, ['scripts/release.ts', base, folder]);
     const shell = await projectFor(join(home, 'from-url'), ['pnpm@10']);
     await shell(
       `pnpm add ${['sdk', 'recipes', 'server'].map((name) => `${base}/conclave-${name}-${conclaveVersion}.tgz`).join(' ')} rxjs@7`,

@@ -2,7 +2,7 @@
 import { type FlagContext, flags } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, onTestFinished, type TestContext, test, vi } from 'vitest';
 import {
   answersOf,

@@ -115,7 +115,7 @@ export async function bundle(options: BuildOptions): Promise<void> {
     bundle: true,
     platform: 'node',
     format: 'esm',
-    target: 'node20',
+    target: 'node26',
     conditions: ['@conclave/source'],
     // Its main entry does not load in a bundle.
     alias: { 'jsonc-parser': 'jsonc-parser/lib/esm/main.js' },

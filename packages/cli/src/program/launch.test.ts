@@ -13,20 +13,27 @@ async function launchOnWindows(words: readonly string[], env: NodeJS.ProcessEnv 
     import { launch } from ${JSON.stringify(new URL('launch.ts', import.meta.url))};
     Object.defineProperty(process, 'platform', { value: 'win32' });
     launch({ words: ${JSON.stringify(words)}, env: process.env, descriptors: [], ignoresHangUp: false, hasOwnSession: false });`;
-  const args = ['--import', 'tsx', '--input-type=module', '--eval', program];
+  const args = ['--conditions=@conclave/source', '--input-type=module', '--eval', program];
   return (await promisify(execFile)(process.execPath, args, { env: { ...process.env, ...env } })).stdout;
+}
+
+function batchFileIn(dir: ScratchDir): string {
+  const path = join(dir.path, 'deploy.cmd');
+  writeFileSync(path, '', { mode: 0o755 });
+  return path;
 }
 
 test.runIf(systemHas('posix'))('on Windows, passes a batch file to cmd.exe with quoted arguments', async () => {
   using dir = new ScratchDir('launch');
   const comspec = join(dir.path, 'cmd');
   writeFileSync(comspec, '#!/bin/sh\nprintf "%s\\n" "$@"\n', { mode: 0o755 });
-  const output = await launchOnWindows(['deploy.cmd', 'a b', '"&echo hi', '%PATH%'], { comspec });
-  expect(output).toMatch(/^\/c\n"+deploy\.cmd"? "a b" """&echo hi" "%%cd:~,%PATH%%cd:~,%""\n$/m);
+  const output = await launchOnWindows([batchFileIn(dir), 'a b', '"&echo hi', '%PATH%'], { comspec });
+  expect(output).toMatch(/^\/c\n".*deploy\.cmd"? "a b" """&echo hi" "%%cd:~,%PATH%%cd:~,%""\n$/m);
 });
 
 test('on Windows, refuses a line break for a batch file, which would begin another command', async () => {
-  await expect(launchOnWindows(['deploy.cmd', 'a\necho hi'])).rejects.toThrow('cannot contain line breaks');
+  using dir = new ScratchDir('launch');
+  await expect(launchOnWindows([batchFileIn(dir), 'a\necho hi'])).rejects.toThrow('cannot contain line breaks');
 });
 
 test('passes empty arguments that /proc does not list, as on macOS', async () => {

@@ -29,8 +29,8 @@ export function launch({ words, env, descriptors, ignoresHangUp, hasOwnSession }
   const options = { stdio, detached: hasOwnSession };
   if (process.platform === 'win32') {
     // Node does not start a batch file, such as npm. The library finds it, and quotes its arguments for cmd.exe.
-    const spawnOnWindows: typeof spawn = createRequire(import.meta.url)('cross-spawn');
-    return spawnOnWindows(words[0] ?? '', words.slice(1), { ...options, env });
+    const crossSpawn: typeof import('cross-spawn') = createRequire(import.meta.url)('cross-spawn');
+    return crossSpawn.spawn(words[0] ?? '', words.slice(1), { ...options, env });
   }
   const rawWords = rawEntries('cmdline').slice(-words.length);
   const exactWords = words.map((word, at) => (textOf(rawWords[at] ?? '') === word ? (rawWords[at] ?? '') : bytesOf(word)));

@@ -5,7 +5,7 @@ import { type Client, type Metrics, prefix, put, type WatchEvent } from '@concla
 import { spans } from '@conclave/sdk/opentelemetry';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
-import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base';
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 
 /** Virtual time begins here. */
@@ -295,7 +295,7 @@ test('a lazy schedule of a closed client ends without a warning', async () => {
 
 test('each attempt of a schedule and of once() is a span', async () => {
   const exporter = new InMemorySpanExporter();
-  const tracer = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).getTracer('test');
+  const tracer = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] }).getTracer('test');
   const client = await c.client({ middleware: [spans({ tracer })] });
   await c.run(once(client, 'import', { keepSeconds: 86_400 }, () => undefined));
   await c.run(schedule(client, 'job', '1 * * * * *', { retries: 1 }, (_, __, { attempt }) => attempt > 1 || fail()));

@@ -205,7 +205,7 @@ export class Balancer {
       if (unfit !== undefined && !known.has(backend)) known.set(backend, this.#checkAddress(backend.instance, unfit));
       return known.get(backend) ?? null;
     };
-    const pools = { all: new Pool(this.#init, whyUnfit), byFilter: new Map(), byPredicate: new WeakMap(), whyUnfit };
+    const pools: Pools = { all: new Pool(this.#init, whyUnfit), byFilter: new Map(), byPredicate: new WeakMap(), whyUnfit };
     this.#pools.set(unfit, pools);
     return pools;
   }

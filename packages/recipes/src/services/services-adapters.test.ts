@@ -146,7 +146,7 @@ describe('toServices', () => {
     undo.push(() => agent.destroy());
     const dispatch = toServices({ cart })(agent.dispatch.bind(agent));
     const older = { onConnect() {}, onHeaders: () => true, onData: () => true, onComplete() {}, onError() {} };
-    expect(() => dispatch({ origin: 'http://cart', path: '/', method: 'GET' }, older)).toThrow(
+    expect(() => dispatch({ origin: 'http://cart', path: '/', method: 'GET' }, older as never)).toThrow(
       expect.objectContaining({ code: 'invalid-argument', message: expect.stringContaining('setGlobalDispatcher') }),
     );
   });

@@ -4,7 +4,7 @@ import { promMetrics } from '@conclave/sdk/prom-client';
 import { cluster } from '@conclave/testing';
 import { context } from '@opentelemetry/api';
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
-import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base';
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
 import { Registry } from 'prom-client';
 import { expect, onTestFinished, test } from 'vitest';
 
@@ -55,7 +55,7 @@ test('the spans of a lock are the parents of its calls and of those of its body'
   context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
   onTestFinished(() => context.disable());
   const exporter = new InMemorySpanExporter();
-  const tracer = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).getTracer('test');
+  const tracer = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] }).getTracer('test');
   await using c = await cluster({ size: 1 });
   const client = await c.client({ middleware: [spans({ tracer })] });
   const body = async (): Promise<void> => {

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import type { Endpoint } from './endpoint.ts';
 import { type Preference, turnOf } from './preference.ts';
@@ -30,9 +30,9 @@ test('without preferences, keeps the order of the endpoints', () => {
   expect(turnOf(all, undefined)).toBe(all);
 });
 
-test('with any weights, a short turn contains all endpoints of the best priority', () => {
+test('with any weights, a short turn contains all endpoints of the best priority', async () => {
   const preference = fc.record({ priority: fc.integer({ min: 0, max: 3 }), weight: fc.integer({ min: 0, max: 65_535 }) });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(preference, { minLength: 1, maxLength: 9 }), (list) => {
       const given = Object.fromEntries(list.map((one, at) => [`s${at}`, one]));
       const best = Math.min(...list.map(({ priority }) => priority));

@@ -6,7 +6,7 @@ import { promMetrics } from '@conclave/sdk/prom-client';
 import { eventually, type RunningProcess, TcpProxy, testTargets } from '@conclave/testkit';
 import { context, trace } from '@opentelemetry/api';
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
-import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base';
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
 import { Registry } from 'prom-client';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 
@@ -226,7 +226,7 @@ describe.each(targets)('against $title', ({ start, skip, name }) => {
     context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
     try {
       const exporter = new InMemorySpanExporter();
-      const tracer = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).getTracer('test');
+      const tracer = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] }).getTracer('test');
       await using client = await connected({ middleware: [spans({ tracer })] });
       const key = fresh();
       await tracer.startActiveSpan('work', async (work) => {

@@ -286,17 +286,28 @@ describe('errors of a policy', () => {
     expect(await timesWritten()).toBe(0);
   });
 
+  test('a write behind a cancelled call in a bulkhead is sent', async () => {
+    const { c, client, timesWritten } = await start();
+    const view = withPolicy(client, bulkhead(1, 10));
+    const leaving = new AbortController();
+    void view.put('first', 'v');
+    void view.put('second', 'v', { signal: leaving.signal }).catch(() => undefined);
+    const behind = view.put('k', 'v');
+    leaving.abort();
+    await c.run(behind);
+    expect(await timesWritten()).toBe(1);
+  });
+
   test.each([{ deadlineMs: 1_000 }, {}])(
     'a write that is stranded in a bulkhead ends with its deadline (%j), and is never sent',
     async (limit) => {
       const { c, client, failure, timesWritten } = await start();
-      const view = withPolicy(client, bulkhead(1, 10));
-      const leaving = new AbortController();
-      void view.put('first', 'v');
-      void view.put('second', 'v', { signal: leaving.signal }).catch(() => undefined);
-      const stranded = view.put('k', 'old', limit);
-      leaving.abort();
-      expect(await failure(stranded)).toMatchObject({ code: 'deadline-exceeded', outcome: 'not-applied' });
+      const slots = bulkhead(1, 10);
+      const view = withPolicy(client, slots);
+      const occupant = Promise.withResolvers<void>();
+      void slots.execute(() => occupant.promise);
+      expect(await failure(view.put('k', 'old', limit))).toMatchObject({ code: 'deadline-exceeded', outcome: 'not-applied' });
+      occupant.resolve();
       await c.run(view.put('k', 'new'));
       await c.advance(1_000);
       expect(await timesWritten()).toBe(1);

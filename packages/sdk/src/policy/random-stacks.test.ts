@@ -1,41 +1,21 @@
 // Sends calls through random stacks of cockatiel's policies, under faults. To repeat one seed, set CONCLAVE_PROOFS=whole and pass
-// `-t "cockatiel 3 .* seed 7$"`.
+// `-t "seed 7$"`.
 import { type Client, isConclaveError, isRetryable, type PolicyView, prefix, put, withPolicy } from '@conclave/sdk';
 import { cluster, Random, type TestCluster } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
 import { type Runtime, sleep, type Timer } from '@conclave/wire';
-import * as cockatiel3 from 'cockatiel';
+import * as cockatiel from 'cockatiel';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
-
-type Cockatiel = typeof cockatiel3;
-
-interface Version {
-  readonly major: number;
-  readonly isSupported: boolean;
-  readonly queueSizes: readonly number[];
-  load(): Promise<Cockatiel>;
-}
-
-const versions: readonly Version[] = [
-  // A queue of version 3 stops at a cancelled call: see DESIGN.md.
-  { major: 3, isSupported: true, queueSizes: [0], load: async () => cockatiel3 },
-  {
-    major: 4,
-    isSupported: Number.parseInt(process.versions.node, 10) >= 22,
-    queueSizes: [0, 3, 50, 50],
-    load: async () => (await import('cockatiel-4')) as unknown as Cockatiel,
-  },
-];
 
 interface Layer {
   readonly name: string;
-  readonly policy: cockatiel3.IPolicy<cockatiel3.IDefaultPolicyContext, unknown>;
+  readonly policy: cockatiel.IPolicy<cockatiel.IDefaultPolicyContext, unknown>;
   /** Returns the places of a bulkhead that are taken, in its queue too. */
   readonly placesTaken?: () => number;
 }
 
 /** Returns one to five policies, the outermost first. Retries are finite, because an endless one may rightly never end. */
-function randomStack(cockatiel: Cockatiel, { queueSizes }: Version, random: Random): Layer[] {
+function randomStack(random: Random): Layer[] {
   const predicates = Object.entries({
     'all errors': cockatiel.handleAll,
     'retryable errors': cockatiel.handleWhen((error) => isRetryable(error)),
@@ -60,7 +40,7 @@ function randomStack(cockatiel: Cockatiel, { queueSizes }: Version, random: Rand
   };
   const bulkhead = (): Layer => {
     const places = 1 + random.below(4);
-    const queueSize = random.pick(queueSizes);
+    const queueSize = random.pick([0, 3, 50, 50]);
     const policy = cockatiel.bulkhead(places, queueSize);
     const placesTaken = (): number => places - policy.executionSlots + queueSize - policy.queueSlots;
     return { name: `bulkhead(${places}, ${queueSize})`, policy, placesTaken };
@@ -168,10 +148,9 @@ const timesAllowed: Readonly<Record<string, readonly number[]>> = { succeeded: [
 const isTrue = ({ kind, outcome, timesApplied }: Call): boolean =>
   kind === 'get' ? ['succeeded', 'not-applied'].includes(outcome) : timesAllowed[outcome]?.includes(timesApplied) === true;
 
-async function runSeed(version: Version, seed: number): Promise<void> {
+async function runSeed(seed: number): Promise<void> {
   const random = new Random(seed);
-  const cockatiel = await version.load();
-  const stack = randomStack(cockatiel, version, random);
+  const stack = randomStack(random);
   const story = `seed ${seed}, ${stack.map(({ name }) => name).join(' around ')}`;
   const policy = cockatiel.wrap(...stack.map((layer) => layer.policy));
   await using c = await cluster({ seed, delayMs: [5, 40] });
@@ -203,10 +182,8 @@ async function runSeed(version: Version, seed: number): Promise<void> {
   for (const { placesTaken } of stack) expect(placesTaken?.() ?? 0, `places that are taken: ${story}`).toBe(0);
 }
 
-describe.for(versions)('random stacks of cockatiel $major', (version) => {
+describe('random stacks of policies', () => {
   const seeds = Array.from({ length: repetitions(40, 500) }, (_, at) => at + 1);
 
-  test.runIf(version.isSupported).for(seeds)('end every call, and apply each write as its outcome says, with seed %i', (seed) =>
-    runSeed(version, seed),
-  );
+  test.for(seeds)('end every call, and apply each write as its outcome says, with seed %i', (seed) => runSeed(seed));
 });

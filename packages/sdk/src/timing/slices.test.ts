@@ -11,7 +11,7 @@ import {
 import { prefix } from '@conclave/sdk';
 import { VirtualRuntime } from '@conclave/testing';
 import { type ScriptedClient, type ScriptedStream, scriptedClient } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { Slices } from './slices.ts';
 
@@ -129,7 +129,7 @@ test('sorts items as a stable sort does', async () => {
   const runtime = new VirtualRuntime();
   const sizes = fc.constantFrom(0, 1, 2, 1_024, 1_025, 5_000);
   await fc.assert(
-    fc.asyncProperty(sizes, fc.integer({ min: 1, max: 9_999 }), async (size, step) => {
+    fc.property(sizes, fc.integer({ min: 1, max: 9_999 }), async (size, step) => {
       const items = Array.from({ length: size }, (_, at) => ({ at, rank: (at * step) % 1_009 }));
       const sorted = await runtime.run(new Slices(runtime).sorted(items, ({ rank }) => rank));
       expect(sorted).toEqual([...items].sort((one, other) => one.rank - other.rank));

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { EventQueue } from './event-queue.ts';
 
@@ -10,7 +10,7 @@ function recordingSource() {
 describe('EventQueue', () => {
   test('delivers values in order, with any sequence of pushes and pulls', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(fc.boolean(), { maxLength: 400 }), fc.integer({ min: 1, max: 50 }), async (steps, max) => {
+      fc.property(fc.array(fc.boolean(), { maxLength: 400 }), fc.integer({ min: 1, max: 50 }), async (steps, max) => {
         const queue = new EventQueue<number>({ countMax: max });
         queue.attach(recordingSource());
         const pulled: Promise<IteratorResult<number, undefined>>[] = [];

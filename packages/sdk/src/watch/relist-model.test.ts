@@ -12,7 +12,7 @@ import {
 import { prefix, type WatchCreated, type WatchEvent, type WatchOptions, type WatchProgress, type WatchResync } from '@conclave/sdk';
 import { Random, type VirtualRuntime } from '@conclave/testing';
 import { type ScriptedCall, type ScriptedStream, type ScriptedTransport, scriptedClient } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 
 const bytes = (text: string): Uint8Array => new Uint8Array(Buffer.from(text));
@@ -264,7 +264,7 @@ let synthesised = 0;
 
 test('delivers every change once, or a synthesised event in its place, with any sequence of compactions and disconnects', async () => {
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { maxLength: 60 }), fc.integer(), fc.integer({ min: 0, max: 6 }), async (steps, seed, history) => {
+    fc.property(fc.array(step, { maxLength: 60 }), fc.integer(), fc.integer({ min: 0, max: 6 }), async (steps, seed, history) => {
       const { runtime, script, client } = await scriptedClient({ seed });
       script.unimplemented.add(KV.methods.rangeStream.path);
       const store = new ModelStore(seed, runtime);

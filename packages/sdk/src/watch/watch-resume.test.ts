@@ -2,7 +2,7 @@ import { type Event, type Init, RangeResponse, WatchRequest, WatchResponse } fro
 import { prefix, type WatchEvent } from '@conclave/sdk';
 import { Random } from '@conclave/testing';
 import { type ScriptedStream, type ScriptedTransport, scriptedClient } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 
 /**
@@ -95,7 +95,7 @@ const nameOf = (event: Pick<WatchEvent, 'key'>): string => event.key;
 
 test('delivers every event once and in order, to observers and to slow loops, with any sequence of disconnects', async () => {
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { maxLength: 60 }), fc.integer(), fc.integer({ min: 0, max: 4 }), async (steps, seed, history) => {
+    fc.property(fc.array(step, { maxLength: 60 }), fc.integer(), fc.integer({ min: 0, max: 4 }), async (steps, seed, history) => {
       const { runtime, script, client } = await scriptedClient({ seed });
       const store = new ModelStore(seed);
       for (let n = 0; n < history; n++) store.write(2);

@@ -20,7 +20,7 @@ import {
 import { etcdBinary, launchEtcd, RawClient, repetitions } from '@conclave/testkit';
 import { type Runtime, StatusError, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { decoded } from '../../test/decoded-result.ts';
 import { checkIndex } from '../../test/index-check.ts';
@@ -677,7 +677,7 @@ class Run {
 describe('the state machine', () => {
   it('gives the same results as a model that keeps all keys of every revision', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(command, { minLength: 1, maxLength: 80, size: 'max' }), async (commands) => {
+      fc.property(fc.array(command, { minLength: 1, maxLength: 80, size: 'max' }), async (commands) => {
         const run = new Run();
         for (const step of commands) await run.do(step);
         await run.finish();
@@ -788,7 +788,7 @@ describe.each(['3.5', '3.4'] as const)('the state machine and etcd %s', (line) =
       const connection = grpcTransport({ runtime: systemRuntime() })(etcd.address);
       const comparison = new Comparison(new RawClient(connection));
       const commands = Number(process.env['CONCLAVE_ETCD_COMMANDS'] ?? 500);
-      for (const step of fc.sample(command, commands)) await comparison.do(step);
+      for (const step of await fc.sample(command, { numRuns: commands })) await comparison.do(step);
       connection.close();
     },
     300_000,

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { decodeEntry, EntryFormatError, encodeEntry, type LoggedRequest, type RequestKind } from './entry.ts';
 
@@ -27,8 +27,8 @@ const requests = fc.record({
 });
 
 describe('a log entry', () => {
-  it('decodes to the request that was encoded', () => {
-    fc.assert(
+  it('decodes to the request that was encoded', async () => {
+    await fc.assert(
       fc.property(requests, (request) => {
         expect(decodeEntry(encodeEntry(request))).toEqual(request);
       }),

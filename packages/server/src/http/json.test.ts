@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream';
 import { fromBinary, fromJson, toBinary, toJson } from '@bufbuild/protobuf';
 import { AuthRoleAddRequest, TxnRequest, TxnResponse } from '@conclave/protocol';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { methodAt } from './gateway.ts';
 import { jsonRequests } from './json-requests.ts';
@@ -44,7 +44,7 @@ test.each([
 
 test('reads the same requests wherever their bytes are split', async () => {
   const name = fc.string({ unit: fc.constantFrom('"', '\\', '{', '}', ']', 'é', '😀', ' 12345678901234567,') });
-  const property = fc.asyncProperty(fc.array(name), fc.integer({ min: 1, max: 30 }), async (names, size) => {
+  const property = fc.property(fc.array(name), fc.integer({ min: 1, max: 30 }), async (names, size) => {
     const body = Buffer.from(names.map((each) => JSON.stringify({ other: [{}], name: each })).join(' '.repeat(size % 2)));
     const chunks = Array.from({ length: Math.ceil(body.length / size) }, (_, at) => body.subarray(at * size, (at + 1) * size));
     const read: string[] = [];

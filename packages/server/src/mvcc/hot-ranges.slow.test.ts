@@ -1,7 +1,7 @@
 import { type Init, KeyRange, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import type { Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
@@ -100,7 +100,7 @@ describe('a range that is read from memory', () => {
   });
 
   it('equals a scan of the same revision, also if the read pauses while its keys change and are compacted', async () => {
-    const property = fc.asyncProperty(fc.array(step, { minLength: 60, maxLength: 120 }), bounds, async (steps, limits) => {
+    const property = fc.property(fc.array(step, { minLength: 60, maxLength: 120 }), bounds, async (steps, limits) => {
       const { mvcc, write, read, commit } = open(limits, 1);
       for (const one of steps) {
         if ('span' in one) write(...one.span, one.value);

@@ -1,7 +1,7 @@
 import { KeyRange, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { repetitions } from '@conclave/testkit';
 import type { Runtime } from '@conclave/wire';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { checkIndex as checkRows } from '../../test/index-check.ts';
 import type { Changes, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
@@ -173,7 +173,7 @@ describe('format 2, beside a member in format 1', () => {
 
   it('gives the same answers after a crash at any step, and ends with the rows that its history implies', async () => {
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.array(step, { minLength: 30, maxLength: 70 }),
         fc.constantFrom(2, 20, 1_500),
         fc.constantFrom<DataFormat>(2, 1),

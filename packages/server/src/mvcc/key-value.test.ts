@@ -1,5 +1,5 @@
 import { KeyValue } from '@conclave/protocol';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { hashOfBytes } from '../storage/backend/bytes.ts';
 import {
@@ -30,8 +30,8 @@ const keyValue = fc.record({
 });
 
 describe('stored KeyValue', () => {
-  it('is told from the put of another key or revision, from a deletion, and from other bytes', () => {
-    fc.assert(
+  it('is told from the put of another key or revision, from a deletion, and from other bytes', async () => {
+    await fc.assert(
       fc.property(keyValue, fc.nat(), (kv, bit) => {
         const { key, modRevision } = kv;
         const hash = hashOfBytes(key);
@@ -46,16 +46,16 @@ describe('stored KeyValue', () => {
     );
   });
 
-  it('equals the wire form', () => {
-    fc.assert(
+  it('equals the wire form', async () => {
+    await fc.assert(
       fc.property(keyValue, (kv) => {
         expect(encodeKv(kv)).toEqual(KeyValue.encode(kv));
       }),
     );
   });
 
-  it('returns the fields from which it was encoded', () => {
-    fc.assert(
+  it('returns the fields from which it was encoded', async () => {
+    await fc.assert(
       fc.property(keyValue, (kv) => {
         const bytes = encodeKv(kv);
         const { createRevision, modRevision, version } = fieldsOf(bytes);
@@ -65,16 +65,16 @@ describe('stored KeyValue', () => {
     );
   });
 
-  it('keeps all other fields when the value is removed', () => {
-    fc.assert(
+  it('keeps all other fields when the value is removed', async () => {
+    await fc.assert(
       fc.property(keyValue, (kv) => {
         expect(KeyValue.decode(withoutValue(encodeKv(kv)))).toEqual({ ...kv, value: new Uint8Array(0) });
       }),
     );
   });
 
-  it('has only key and revision for a deletion, and is recognised by that', () => {
-    fc.assert(
+  it('has only key and revision for a deletion, and is recognised by that', async () => {
+    await fc.assert(
       fc.property(keyValue, ({ key, modRevision }) => {
         const bytes = encodeTombstone(key, modRevision);
         expect(bytes).toEqual(KeyValue.encode({ key, modRevision }));

@@ -1,6 +1,6 @@
 import { KeyRange, KeyValue, RangeRequest, RangeResponse, ResponseHeader } from '@conclave/protocol';
 import type { Runtime } from '@conclave/wire';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { beforeEach, describe, expect, it } from 'vitest';
 import { type Row, type ScanOptions, type Table, tables } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
@@ -308,7 +308,7 @@ describe('mvcc read in slices', () => {
 
   it('returns the state of its start, whatever is written and compacted later', async () => {
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         request,
         fc.array(fc.array(change, { maxLength: 4, size: 'max' }), { maxLength: 6, size: 'max' }),
         fc.boolean(),
@@ -411,7 +411,7 @@ describe('mvcc read in slices', () => {
   it('returns the same keys and counts page by page as at once, whatever is written and compacted between the pages', async () => {
     const page = fc.record({ limit: fc.constantFrom(1, 7, 60), countOnly: fc.boolean(), sortOrder: fc.nat({ max: 1 }) });
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.array(page, { minLength: 1, maxLength: 6 }),
         fc.array(fc.array(change, { maxLength: 4 }), { maxLength: 20, size: 'max' }),
         fc.constantFrom('\0', 'k1'),

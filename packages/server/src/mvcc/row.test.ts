@@ -1,5 +1,5 @@
 import { compareBytes } from '@conclave/protocol';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import {
   isPastOf,
@@ -23,8 +23,8 @@ const key = fc.tuple(fc.constantFrom(0, 0, 51), shortKey).map(([length, end]) =>
 const revision = fc.oneof(fc.nat({ max: 5 }), fc.integer({ min: 2 ** 32 - 3, max: 2 ** 32 + 3 }), fc.maxSafeNat());
 
 describe('rows of the table past', () => {
-  it('sort by key, then from the newest version to the oldest', () => {
-    fc.assert(
+  it('sort by key, then from the newest version to the oldest', async () => {
+    await fc.assert(
       fc.property(key, key, revision, revision, (a, b, main, other) => {
         const expected = compareBytes(a, b) || other - main;
         expect(Math.sign(compareBytes(pastKey(a, main), pastKey(b, other)))).toBe(Math.sign(expected));
@@ -32,8 +32,8 @@ describe('rows of the table past', () => {
     );
   });
 
-  it('are between the bounds for their key, and rows of other keys are not', () => {
-    fc.assert(
+  it('are between the bounds for their key, and rows of other keys are not', async () => {
+    await fc.assert(
       fc.property(key, key, revision, (a, b, main) => {
         const row = pastKey(b, main);
         expect(compareBytes(pastStart(a), row) <= 0).toBe(compareBytes(a, b) <= 0);
@@ -44,8 +44,8 @@ describe('rows of the table past', () => {
     );
   });
 
-  it('contain the key and the revision from which they were made', () => {
-    fc.assert(
+  it('contain the key and the revision from which they were made', async () => {
+    await fc.assert(
       fc.property(key, revision, (a, main) => {
         const row = pastKey(a, main);
         expect(pastMainOf(row)).toBe(main);
@@ -57,8 +57,8 @@ describe('rows of the table past', () => {
 });
 
 describe('rows of the table log', () => {
-  it('sort by revision and sub-revision, and contain both', () => {
-    fc.assert(
+  it('sort by revision and sub-revision, and contain both', async () => {
+    await fc.assert(
       fc.property(fc.tuple(revision, revision), fc.tuple(revision, revision), ([main, sub], [otherMain, otherSub]) => {
         expect(readLogKey(logKey(main, sub))).toEqual({ main, sub });
         const expected = main - otherMain || sub - otherSub;

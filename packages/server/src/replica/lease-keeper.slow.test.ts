@@ -1,5 +1,5 @@
 import { VirtualRuntime } from '@conclave/testing';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it, vi } from 'vitest';
 import type { LeaseListener, LeaseSource } from '../lease/lease-table.ts';
 import type { CheckpointLog } from './lease-checkpoints.ts';
@@ -409,9 +409,9 @@ it('frees the memory of leases that are revoked long before they expire', () => 
 });
 
 describe('DeadlineHeap', () => {
-  it('returns items in the order of a sorted list, for any sequence of pushes and pops', () => {
+  it('returns items in the order of a sorted list, for any sequence of pushes and pops', async () => {
     const commands = fc.array(fc.oneof(fc.nat(50), fc.constant('pop' as const)), { maxLength: 200 });
-    fc.assert(
+    await fc.assert(
       fc.property(commands, (list) => {
         const heap = new DeadlineHeap<{ dueAt: number }>();
         const model: number[] = [];

@@ -70,7 +70,7 @@ export class FlushWorker {
     this.#worker.on('message', ({ message, code, syscall }: Failure) =>
       this.#complete(Object.assign(new Error(message), { code, syscall })),
     );
-    this.#worker.on('error', (error) => this.#end(error));
+    this.#worker.on('error', (error: Error) => this.#end(error));
     this.#worker.on('exit', (code) => this.#end(new Error(`the thread that flushes the log ended with code ${code}`)));
     this.#worker.unref();
   }

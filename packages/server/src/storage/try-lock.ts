@@ -1,3 +1,5 @@
+import { dirname, join } from 'node:path';
+
 type Library = Pick<typeof import('fs-native-extensions'), 'tryLock'>;
 
 /** Loaded with the first lock, so that a server in memory needs no build of it. */
@@ -24,7 +26,8 @@ export async function tryLock(fd: number, options: { readonly shared: boolean })
 function loadOnAlpine(): Library {
   // Bundlers leave this form alone. A CommonJS bundle has `__filename` only.
   const load = process.getBuiltinModule('node:module').createRequire(import.meta.url ?? __filename);
-  const addon = load(`fs-native-extensions/prebuilds/linux-${process.arch}/fs-native-extensions.node`);
+  const folder = dirname(load.resolve('fs-native-extensions/package'));
+  const addon = load(join(folder, 'prebuilds', `linux-${process.arch}`, 'fs-native-extensions.node'));
   return {
     tryLock(...[fd, offset, length, { shared }]) {
       try {

@@ -1,5 +1,5 @@
 import { createHash } from 'node:crypto';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { BinaryWriter, PeerFormatError } from './binary.ts';
 import { FrameReader, frameParts, pulse } from './frame.ts';
@@ -29,9 +29,9 @@ const longBody = fc
 const body = fc.oneof(fc.uint8Array({ maxLength: 30 }), longBody);
 
 describe('peer frames', () => {
-  test('are assembled from pieces of any length', () => {
+  test('are assembled from pieces of any length', async () => {
     const pieces = fc.array(fc.oneof(fc.integer({ min: 1, max: 12 }), fc.integer({ min: 1, max: 30_000 })), { minLength: 1, maxLength: 5 });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(fc.option(body), { maxLength: 8 }), pieces, (bodies, cuts) => {
         const bytes = Buffer.concat(bodies.map((one) => (one === null ? pulse : frame(one))));
         const sent = bodies.map((one) => (one === null ? Buffer.alloc(0) : frame(one).subarray(8)));

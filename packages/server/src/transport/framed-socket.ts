@@ -33,7 +33,7 @@ export class FramedSocket {
     // These listeners stay as long as the socket, because an error without a listener would end the process.
     this.socket.on('error', (error) => this.cut(error.message));
     this.socket.on('close', () => this.cut('the other side closed the connection'));
-    this.socket.on('data', (chunk) => this.#read(chunk));
+    this.socket.on('data', (chunk: Buffer) => this.#read(chunk));
   }
 
   /** Applies from the next frame on. */

@@ -1,5 +1,5 @@
 import type { Entry, PeerMessage } from '@conclave/raft';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { PeerFormatError } from './binary.ts';
 import type { PeerFrame, PeerMethod, PeerPacket } from './packet.ts';
@@ -133,20 +133,23 @@ function comesBack(sent: PeerPacket): void {
 }
 
 describe('peer packet', () => {
-  test.each(Object.entries<fc.Arbitrary<PeerFrame>>(frames))('with a frame %s is decoded as it was encoded', (_kind, frame) => {
-    fc.assert(fc.property(frame, (one) => comesBack(packetOf(one))));
+  test.each(Object.entries<fc.Arbitrary<PeerFrame>>(frames))('with a frame %s is decoded as it was encoded', async (_kind, frame) => {
+    await fc.assert(fc.property(frame, (one) => comesBack(packetOf(one))));
   });
 
-  test.each(Object.entries<fc.Arbitrary<PeerMessage>>(messages))('with a message %s is decoded as it was encoded', (_type, message) => {
-    fc.assert(fc.property(message, (one) => comesBack(packetOf({ kind: 'raft', message: one }))));
+  test.each(Object.entries<fc.Arbitrary<PeerMessage>>(messages))(
+    'with a message %s is decoded as it was encoded',
+    async (_type, message) => {
+      await fc.assert(fc.property(message, (one) => comesBack(packetOf({ kind: 'raft', message: one }))));
+    },
+  );
+
+  test('with many frames is decoded as it was encoded', async () => {
+    await fc.assert(fc.property(packet, comesBack));
   });
 
-  test('with many frames is decoded as it was encoded', () => {
-    fc.assert(fc.property(packet, comesBack));
-  });
-
-  test('can have any 64-bit ids', () => {
-    fc.assert(fc.property(id, id, (a, b) => comesBack({ ...packetOf({ kind: 'removed' }), from: a, to: b })));
+  test('can have any 64-bit ids', async () => {
+    await fc.assert(fc.property(id, id, (a, b) => comesBack({ ...packetOf({ kind: 'removed' }), from: a, to: b })));
   });
 
   test('takes at most 40 bytes for a heartbeat', () => {
@@ -167,8 +170,8 @@ describe('peer packet', () => {
     expect(data).toHaveLength(100_000);
   });
 
-  test('keeps its bytes while later packets are encoded', () => {
-    fc.assert(
+  test('keeps its bytes while later packets are encoded', async () => {
+    await fc.assert(
       fc.property(fc.array(packet, { minLength: 2, maxLength: 20 }), (packets) => {
         const encoded = packets.map((one) => encodePacket(one));
         expect(encoded.map((one) => plain(decodePacket(one)))).toEqual(packets.map(plain));
@@ -177,8 +180,8 @@ describe('peer packet', () => {
     );
   });
 
-  test('is refused if it is cut anywhere', () => {
-    fc.assert(
+  test('is refused if it is cut anywhere', async () => {
+    await fc.assert(
       fc.property(packet, (sent) => {
         const encoded = encodePacket(sent);
         for (let length = 0; length < encoded.length; length += 1) {
@@ -193,8 +196,8 @@ describe('peer packet', () => {
     expect(() => decodePacket(Buffer.concat([encodePacket(packetOf({ kind: 'removed' })), Buffer.of(0)]))).toThrow(PeerFormatError);
   });
 
-  test('with any bit flipped is decoded or refused, and causes no other error', () => {
-    fc.assert(
+  test('with any bit flipped is decoded or refused, and causes no other error', async () => {
+    await fc.assert(
       fc.property(packet, (sent) => {
         const encoded = encodePacket(sent);
         for (let bit = 0; bit < encoded.length * 8; bit += 1) {
@@ -207,12 +210,12 @@ describe('peer packet', () => {
     );
   });
 
-  test('with any bytes after its head is decoded or refused, and causes no other error', () => {
+  test('with any bytes after its head is decoded or refused, and causes no other error', async () => {
     const head = encodePacket(packetOf()).subarray(0, -1);
     const tail = fc.tuple(fc.nat({ max: 8 }), fc.nat({ max: 8 }), fc.nat({ max: 14 }), fc.uint8Array({ maxLength: 60 }));
     const build = ([count, kind, type, rest]: [number, number, number, Uint8Array]): void =>
       packetOrRefused(Buffer.concat([head, Buffer.of(count, kind, type), rest]));
-    fc.assert(fc.property(tail, build), { numRuns: 3_000 });
+    await fc.assert(fc.property(tail, build), { numRuns: 3_000 });
   });
 
   test('is refused if it has another format version', () => {

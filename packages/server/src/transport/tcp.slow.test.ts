@@ -650,7 +650,7 @@ async function startSlowPeer(id: bigint): Promise<SlowPeer> {
       const welcome = { verdict: 'welcome', clusterId: cluster, member: id } as const;
       for (const part of frameParts(new BinaryWriter(), (writer) => writeWelcome(writer, welcome))) socket.write(part);
     });
-    socket.on('data', (chunk) => reader.feed(chunk));
+    socket.on('data', (chunk: Buffer) => reader.feed(chunk));
   });
   slowPeer.url = await listening(server);
   return slowPeer;

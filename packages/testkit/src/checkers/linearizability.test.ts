@@ -1,5 +1,5 @@
 import { Random } from '@conclave/testing';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { type History, HistoryRecorder, type Operation } from '../history.ts';
 import { checkLinearizable, type TimedCall } from './linearizability.ts';
@@ -40,9 +40,9 @@ const timedCall: fc.Arbitrary<TimedCall<RegisterCall>> = fc
   .record({ call: fc.nat(12), length: fc.nat(6), isUnknown: fc.boolean(), what })
   .map(({ call, length, isUnknown, what }) => ({ call, return: call + length, isUnknown, what }));
 
-test('agrees with a search of all orders', () => {
+test('agrees with a search of all orders', async () => {
   let illegal = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(timedCall, { maxLength: 7 }), (calls) => {
       const isLegal = isLinearizableByForce(calls);
       if (!isLegal) illegal++;

@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { createServer, type IncomingHttpHeaders, type ServerHttp2Session, type ServerHttp2Stream } from 'node:http2';
 import { type AddressInfo, connect, type Socket } from 'node:net';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { type Fields, HpackDecoder, HpackEncoder, HpackError, literalBytesMax } from './hpack.ts';
 
@@ -273,13 +273,13 @@ const text = fc.oneof(
 );
 const list = fc.array(fc.tuple(name, text), { maxLength: 12 }).map((fields) => fields.flat());
 
-test('decodes what the encoder writes, with any sequence of table sizes', () => {
+test('decodes what the encoder writes, with any sequence of table sizes', async () => {
   const step = fc.record({
     resizes: fc.oneof({ weight: 4, arbitrary: fc.constant([]) }, fc.array(fc.oneof(fc.nat(300), fc.nat(10_000)), { maxLength: 3 })),
     list: fc.nat(5),
     literal: fc.option(fc.tuple(name, text), { nil: undefined }),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(list, { minLength: 6, maxLength: 6 }), fc.array(step, { maxLength: 60 }), (lists, steps) => {
       const encoder = new HpackEncoder();
       const by = decoder();
@@ -301,7 +301,7 @@ test('decodes what the encoder writes, with any sequence of table sizes', () => 
   );
 });
 
-test('decodes any bytes to a list within the limit, or throws an HpackError', () => {
+test('decodes any bytes to a list within the limit, or throws an HpackError', async () => {
   const piece = fc.oneof(
     fc.uint8Array({ maxLength: 20 }),
     fc
@@ -313,7 +313,7 @@ test('decodes any bytes to a list within the limit, or throws an HpackError', ()
     fc.array(piece, { maxLength: 8 }).map((pieces) => Buffer.concat(pieces)),
     { maxLength: 8 },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(blocks, (blocks) => {
       const maxBytes = 500;
       const by = new HpackDecoder(tableBytes, maxBytes, (fields) => fields ?? []);
@@ -408,7 +408,7 @@ test("exchanges header blocks with Node's own HTTP/2", async () => {
   const value = fc.oneof(fc.stringMatching(/^[!-~]{1,10}$/), fc.stringMatching(/^[!-~]{1,200}$/));
   const own = fc.constantFrom('authorization', 'etag', 'grpc-status', 'x-a', 'x-b', 'x-c', 'x-d');
   const fields = fc.uniqueArray(fc.tuple(own, value), { maxLength: 7, selector: ([key]) => key });
-  const lists = fc.sample(fields, { seed: 7, numRuns: 200 });
+  const lists = await fc.sample(fields, { seed: 7, numRuns: 200 });
   // Each list is repeated, so that its fields are read from the start and the end of the table.
   const asked = lists.flatMap((fields, at) => [fields, fields, fields, lists[at >>> 1]!]);
 

@@ -14,7 +14,7 @@ test.each([
   let isFrozen = false;
   const sessions: ServerHttp2Session[] = [];
   const proxy = createServer().on('session', (session) => sessions.push(session));
-  proxy.on('stream', (stream) => {
+  proxy.on('stream', (stream: ServerHttp2Stream) => {
     stream.on('error', () => undefined).resume();
     if (!isFrozen) stream.respond({ ':status': 200, 'content-type': 'application/grpc', 'grpc-status': '12' }, { endStream: true });
   });
@@ -32,7 +32,7 @@ test.each([
 
 test('a ping counts the data of another call, because its own answer may wait behind that', async () => {
   let large: ServerHttp2Stream | undefined;
-  const server = createServer().on('stream', (stream, headers) => {
+  const server = createServer().on('stream', (stream: ServerHttp2Stream, headers) => {
     stream.on('error', () => undefined).resume();
     // Sends the start of a message of 1 MB when the ping arrives.
     if (headers[':path'] !== '/t.S/Large') large?.write(Buffer.from([0, 0, 0x10, 0, 0, 1, 2, 3]));

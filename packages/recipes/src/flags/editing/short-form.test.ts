@@ -2,7 +2,7 @@ import { flags, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { cluster } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 
 const file = `metadata: { team: shop }
@@ -218,7 +218,7 @@ test('a short export gives an empty project equal definitions, descriptions and 
   const contentOf = async (project: string) =>
     (await ops.list({ project })).flags.map(({ name, state, description, definition }) => ({ name, state, description, definition }));
   let projects = 0;
-  const property = fc.asyncProperty(fc.dictionary(aName, anEntry, { minKeys: 1 }), async (given) => {
+  const property = fc.property(fc.dictionary(aName, anEntry, { minKeys: 1 }), async (given) => {
     const source = `source-${projects++}`;
     const entries = Object.entries(given);
     const file = {

@@ -1,6 +1,6 @@
 import { flags } from '@conclave/recipes';
 import { FlagdCore } from '@openfeature/flagd-core';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 
 test('sem_ver accepts and orders versions as flagd-core does', async () => {
@@ -25,5 +25,5 @@ test('sem_ver accepts and orders versions as flagd-core does', async () => {
   const property = fc.property(fc.record({ one: version, other: version }), (context) => {
     expect(ours.string('f', '', context)).toBe(theirs.resolveStringEvaluation('f', '', context).value);
   });
-  fc.assert(property, { seed: 1, numRuns: 10_000 });
+  await fc.assert(property, { seed: 1, numRuns: 10_000 });
 });

@@ -2,7 +2,7 @@
 import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { byKey, Layout, textOf } from '../../config/storage/layout.ts';
 import { looksSecret } from '../../config/storage/secrets.ts';
@@ -73,7 +73,7 @@ test('an export imports as the same settings, over any others, and changes nothi
     const read = async () => merged(layout.settingsOf(byKey((await client.list(prefix(layout.prefixOf('service')))).kvs)));
     return { ...operations(client), read };
   };
-  const property = fc.asyncProperty(keys, keys, fc.constantFrom('yaml', 'json'), async (own, others, format) => {
+  const property = fc.property(keys, keys, fc.constantFrom('yaml', 'json'), async (own, others, format) => {
     const source = await storeWith(own);
     const target = await storeWith(others);
     const before = await target.read();

@@ -2,7 +2,7 @@ import { type KeyHistory, type KeyTree, operations } from '@conclave/recipes/ope
 import { isConclaveError, type Namespace, prefix, put } from '@conclave/sdk';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, it, vi } from 'vitest';
 
 const noEndOfHistory = 'etcd 3.4 cannot tell when its history has ended, so a slow one seems to have no deleted keys';
@@ -46,7 +46,7 @@ onEveryTarget('operations on keys', (target) => {
     const name = fc.string({ unit: fc.constantFrom('a', 'b', '/', '0', '.', ' ', '\t', 'é', '~', '\x7f'), minLength: 1, maxLength: 5 });
     let round = 0;
     await fc.assert(
-      fc.asyncProperty(fc.uniqueArray(name, { maxLength: 300, size: 'max' }), fc.constantFrom('', 'a', 'a/', '/'), async (keys, root) => {
+      fc.property(fc.uniqueArray(name, { maxLength: 300, size: 'max' }), fc.constantFrom('', 'a', 'a/', '/'), async (keys, root) => {
         const client = target.namespace.namespace(`${round++}:`);
         await fill(client, keys);
         const all: string[] = [];

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { IntervalTree } from './interval-tree.ts';
 
@@ -6,8 +6,8 @@ const end = fc.option(fc.string({ minLength: 1, maxLength: 2, unit: fc.constantF
 const point = fc.string({ maxLength: 3, unit: fc.constantFrom('a', 'b', 'c', 'd', '\0', '\xff') });
 const command = fc.record({ op: fc.constantFrom('set', 'set', 'delete'), start: point, end });
 
-test('finds exactly the intervals that contain a key, after any additions and removals', () => {
-  fc.assert(
+test('finds exactly the intervals that contain a key, after any additions and removals', async () => {
+  await fc.assert(
     fc.property(fc.array(command, { maxLength: 60 }), fc.array(point, { minLength: 1, maxLength: 8 }), (commands, points) => {
       const tree = new IntervalTree<string>();
       const model = new Map<string, { start: string; end: string | undefined }>();

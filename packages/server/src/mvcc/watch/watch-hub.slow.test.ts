@@ -7,7 +7,7 @@ import {
   WatchResponse,
 } from '@conclave/protocol';
 import { type Runtime, silentLog, type Timer } from '@conclave/wire';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { eventOf, type RevisionEvents } from '../event.ts';
 import { encodeKv, encodeTombstone, fieldsOf, keyOf } from '../key-value.ts';
@@ -1003,10 +1003,10 @@ function validatePrev(store: ArrayStore, request: WatchCreateRequest, event: Wat
   else expect(before === undefined || modRevision - 1 < store.compactRevision).toBe(true);
 }
 
-test('every watch gets all its events in order and once, or is canceled as compacted, in random operations', () => {
+test('every watch gets all its events in order and once, or is canceled as compacted, in random operations', async () => {
   const pace = fc.record({ msPerRead: fc.constantFrom(0, 0.7, 3), revisionsPerRead: fc.constantFrom(1, 4, 100) });
   const bounds = fc.record({ maxHeldBytes: fc.constantFrom(1, 200, 5000), fragmentBytes: fc.constantFrom(60, 200, 5000) });
-  fc.assert(
+  await fc.assert(
     fc.property(bounds, pace, fc.array(commands, { minLength: 10, maxLength: 120 }), (options, reading, script) => {
       const { runtime, store, caller } = setUp({ ...options, ...reading, progressIntervalMs: 1000 });
       const callers = [caller(), caller(), caller()];

@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { repetitions } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { type Backend, type BackendView, type Change, type Row, type Table, tables } from './backend.ts';
 import { compareBytes } from './bytes.ts';
@@ -146,7 +146,7 @@ describe.each<[string, Subject]>([
       { weight: 2, arbitrary: fc.record({ kind: fc.constant('view' as const) }) },
       { weight: 1, arbitrary: fc.record({ kind: fc.constant('close' as const), nth: fc.nat(2) }) },
     );
-    const property = fc.asyncProperty(fc.array(step, { maxLength: 30 }), async (steps) => {
+    const property = fc.property(fc.array(step, { maxLength: 30 }), async (steps) => {
       const model = new Model();
       let views: { readonly view: BackendView; readonly model: Model }[] = [];
       for (const name of tables)

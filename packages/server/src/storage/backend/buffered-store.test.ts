@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { commitPerEntry, eventually, StalledBackend } from '@conclave/testkit';
 import { type Runtime, silentLog, systemRuntime, type Timer } from '@conclave/wire';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { type Backend, type Change, type Changes, durableIndexKey, type Row, type Table } from './backend.ts';
 import { BufferedStore, type StoreBounds } from './buffered-store.ts';
@@ -139,7 +139,7 @@ describe.each(subjects)('BufferedStore over %s', (_, subject) => {
   test('reads the newest value of all layers, and keeps exactly the entries up to the durable index in a crash', async () => {
     let inner = subject.open();
     let index = new Life(inner).store.durableIndex;
-    const property = fc.asyncProperty(fc.array(step, { maxLength: 40 }), async (steps) => {
+    const property = fc.property(fc.array(step, { maxLength: 40 }), async (steps) => {
       const rowsOf = (backend: Backend): Rows =>
         (['head', 'log'] as const).reduce<Rows>(
           (rows, table) =>

@@ -8,9 +8,7 @@ import { expect, test } from 'vitest';
 /** Ends while the engine is in a long transaction: first a worker that is terminated, then the process itself, which exits. */
 const program = `
 import { isMainThread, parentPort, Worker, workerData } from 'node:worker_threads';
-import { register } from ${JSON.stringify(import.meta.resolve('tsx/esm/api'))};
 
-register();
 const { LmdbBackend } = await import(${JSON.stringify(new URL('./lmdb.ts', import.meta.url).href)});
 
 async function beginCommit(path) {

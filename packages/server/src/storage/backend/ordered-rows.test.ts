@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { compareBytes } from './bytes.ts';
 import { OrderedRows } from './ordered-rows.ts';
@@ -6,8 +6,8 @@ import { OrderedRows } from './ordered-rows.ts';
 const key = fc.uint8Array({ maxLength: 4 }).map((bytes) => bytes.map((byte) => [0, 1, 127, 128, 254, 255][byte % 6]!));
 
 describe('byte order', () => {
-  test('compares unsigned bytes like the native comparison, with the shorter string first', () => {
-    fc.assert(
+  test('compares unsigned bytes like the native comparison, with the shorter string first', async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 80 }), fc.uint8Array({ maxLength: 80 }), fc.nat(80), (a, b, shared) => {
         const left = Uint8Array.of(...a.slice(0, shared), ...b);
         expect(Math.sign(compareBytes(a, left))).toBe(Buffer.compare(a, left));
@@ -17,7 +17,7 @@ describe('byte order', () => {
 });
 
 describe('OrderedRows', () => {
-  test('agrees with a sorted list after puts and deletes, and for scans in both directions', () => {
+  test('agrees with a sorted list after puts and deletes, and for scans in both directions', async () => {
     const command = fc.oneof(
       {
         weight: 6,
@@ -26,7 +26,7 @@ describe('OrderedRows', () => {
       { weight: 3, arbitrary: fc.record({ kind: fc.constant('delete' as const), key }) },
       { weight: 1, arbitrary: fc.record({ kind: fc.constant('scan' as const), key, end: fc.option(key, { nil: undefined }) }) },
     );
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(command, { maxLength: 600, size: 'max' }), (commands) => {
         const rows = new OrderedRows();
         const model = new Map<string, Uint8Array>();

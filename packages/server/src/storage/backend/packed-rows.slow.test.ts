@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import type { LayerRow } from './merge-layers.ts';
 import { PackedRows } from './packed-rows.ts';
@@ -18,8 +18,8 @@ const step = fc.record({
   stride: fc.constantFrom(0, 1, 37),
 });
 
-test('behaves like a sorted map, and a copy keeps the rows that it had', () => {
-  fc.assert(
+test('behaves like a sorted map, and a copy keeps the rows that it had', async () => {
+  await fc.assert(
     fc.property(fc.array(step, { minLength: 10, maxLength: 25 }), (steps) => {
       const rows = new PackedRows();
       const model = new Map<string, Uint8Array | undefined>();
@@ -62,10 +62,10 @@ test('behaves like a sorted map, and a copy keeps the rows that it had', () => {
   );
 });
 
-test('finds keys that differ only by trailing zeroes, by high bytes, or after a long common part', () => {
+test('finds keys that differ only by trailing zeroes, by high bytes, or after a long common part', async () => {
   const part = fc.constantFrom('\0', '\0\0\0\0', '\x7f', '\x80', '\xff', 'common/part/');
   const key = fc.array(part, { maxLength: 5 }).map((parts) => parts.join(''));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(key, { minLength: 300, maxLength: 600 }), fc.array(key), (keys, others) => {
       const rows = new PackedRows();
       for (const one of keys) rows.set(bytes(one), bytes(''));
