@@ -5,10 +5,10 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { builtinModules, createRequire } from 'node:module';
 import { basename, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { writeForwardingPackages } from './forwarding-packages.mjs';
+import './node-version.mjs';
 
-process.chdir(fileURLToPath(new URL('..', import.meta.url)));
+process.chdir(join(import.meta.dirname, '..'));
 const tsc = join('node_modules', '@typescript', 'native', 'bin', 'tsc');
 // In a clone, npx runs `prepare` before anything is installed. The command then installs and builds, with first-run.mjs.
 if (process.env.npm_command === 'exec' && !existsSync(tsc)) process.exit();

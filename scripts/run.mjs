@@ -3,17 +3,11 @@
 import { spawn, spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
+import './node-version.mjs';
 
-const root = join(dirname(fileURLToPath(import.meta.url)), '..');
+const root = join(import.meta.dirname, '..');
 const [task, ...args] = process.argv.slice(2);
-
-const [major, minor] = process.versions.node.split('.').map(Number);
-if (major < 20 || (major === 20 && minor < 19)) {
-  console.error(`Conclave needs Node 20.19 or newer; this is ${process.versions.node}.`);
-  process.exit(1);
-}
 
 function run(command, commandArgs, options = {}) {
   const result = spawnSync(command, commandArgs, { cwd: root, stdio: 'inherit', ...options });
@@ -65,7 +59,7 @@ function ensureExample(name) {
   process.exit(name === undefined ? 0 : 2);
 }
 
-const onSources = ['--conditions=@conclave/source'];
+const onSources = ['--conditions=@conclave/source', '--import', import.meta.resolve('./compile-cache.ts')];
 const script = (file) => run(process.execPath, [...onSources, file, ...args]);
 const vitest = (vitestArgs, env = {}) => tool('vitest', 'vitest', ['run', ...vitestArgs], { env: { ...process.env, ...env } });
 

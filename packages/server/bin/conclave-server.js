@@ -2,5 +2,10 @@
 // Committed, and not built: npm links the command when it installs, which in a checkout is before there is a dist.
 import { existsSync } from 'node:fs';
 
+if (Number.parseInt(process.versions.node, 10) < 26) {
+  process.stderr.write(`Conclave needs Node 26 or newer, but this is Node ${process.versions.node}.\n`);
+  // As for an unknown flag, so that a service manager does not try again.
+  process.exit(2);
+}
 if (!existsSync(new URL('../dist/cli/main.js', import.meta.url))) await import('../../../scripts/first-run.mjs');
 await import('../dist/cli/main.js');

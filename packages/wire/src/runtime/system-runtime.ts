@@ -14,6 +14,8 @@ const real = { clearTimeout, setImmediate, setTimeout, now: Date.now, monotonic:
  * @param log receives the log. Default: {@link warningLog}.
  */
 export function systemRuntime(log: Logger = warningLog(real)): Runtime {
+  // An older Node would fail much later, in the middle of some call. Bun and Deno report any version, so this asks for a feature.
+  if (!('getOrInsert' in Map.prototype)) throw new Error(`Conclave needs Node 26 or newer, but this is Node ${process.versions.node}.`);
   return {
     monotonic: real.monotonic,
     boot,
