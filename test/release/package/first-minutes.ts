@@ -2,7 +2,9 @@ import { blocksOf, eventually } from '@conclave/testkit';
 import { Program, run } from './program.ts';
 
 /** Commands of the README that lead from an empty folder to a lock in the dashboard, without their comments. */
-export const firstCommands: readonly string[] = (blocksOf('README.md', ['sh'])[0] ?? '')
+export const firstCommands: readonly string[] = blocksOf('README.md', ['sh'])
+  .filter((block) => !block.startsWith('npm start'))
+  .join('')
   .trimEnd()
   .split('\n')
   .map((line) => line.replace(/ +#.*/, ''));

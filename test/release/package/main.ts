@@ -1,7 +1,6 @@
 // `npm run package`: installs the package into empty projects, from the git URL and from the packed file, and follows the README
 // and the guide to embedding there. Installs and updates it with npm, pnpm and yarn, as the guide says.
-// Also follows the README in a fresh clone. `-- --nodes 20,22,24,26` repeats it with each of these Node versions, and adds
-// older package managers, and the guide to other stacks.
+// Also follows the README in a fresh clone. `-- --whole` adds Node 26.0, the refusal of older versions, and the guide to other stacks.
 import { deepEqual, match } from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -13,14 +12,15 @@ import { checkOfferedImport, listOptionalPeers } from './editor.ts';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { checkGrpcVersion, grpcVersions } from './grpc-versions.ts';
+import { checkRefusals } from './older-node.ts';
 import { checkOtherStacks } from './other-stacks.ts';
 import { run } from './program.ts';
 import { checkPrometheus } from './prometheus.ts';
-import { checkReadmePrograms, readmeLibraries } from './readme-programs.ts';
+import { checkFirstScreen, checkReadmePrograms, readmeLibraries } from './readme-programs.ts';
 import { checkRelease, checkReleaseAtUrl } from './releases.ts';
 import { checkUpdates, managers, type SourceKind } from './updates.ts';
 
-const { values } = parseArgs({ options: { nodes: { type: 'string' } } });
+const { values } = parseArgs({ options: { whole: { type: 'boolean', default: false } } });
 const checkout = resolve('.');
 const home = mkdtempSync(join(tmpdir(), 'conclave-package-'));
 const fromGit = /^npm install (--allow-git=\w+ git\S*\/path\/to\/conclave)\s/m.exec(readFileSync('README.md', 'utf8'))?.[1] ?? '';
@@ -103,6 +103,7 @@ async function checkGit(): Promise<void> {
   });
   await check('from git: conclave-server --version', () => checkCommand(dir));
   await check('from git: conclave dev, its page and a lock', () => checkByNpx(dir));
+  await check("from git: the README's first program", () => checkFirstScreen(dir));
   await check('from git: the first program', () => checkFirstProgram({ dir, node: [process.execPath] }));
   await check("from git: the README's programs", async () => {
     await npm(dir, 'install', ...readmeLibraries);
@@ -118,12 +119,13 @@ async function checkFile(): Promise<void> {
   await check('from the file: npm ls and npm sbom', () => checkInventory(dir));
   await check('from the file: conclave-server --version', () => checkCommand(dir));
   await check('from the file: conclave dev, its page and a lock', () => checkByNpx(dir));
+  await check("from the file: the README's first program", () => checkFirstScreen(dir));
   for (const kind of ['nodenext', 'bundler', 'commonjs'] as const) await check(`strict TypeScript, ${kind}`, () => checkTypes(dir, kind));
   const tsc = join(checkout, 'node_modules', '@typescript', 'native', 'bin', 'tsc');
   await check('metrics with either client of Prometheus', () => checkPrometheus(dir, (name) => npm(dir, 'install', name), tsc));
   // Replaces the installation of Vitest in the project.
   symlinkSync(join(checkout, 'node_modules', 'vitest'), join(dir, 'node_modules', 'vitest'), 'junction');
-  for (const node of await nodes()) {
+  for (const node of [process.execPath, ...(values.whole ? [await installNode('26.0.0')] : [])]) {
     const version = (await run(node, ['--version'])).trim();
     await check(`Node ${version}: the first program`, () => checkFirstProgram({ dir, node: [node] }));
     const compiled = readFileSync(join(dir, 'nodenext', 'first.mjs'), 'utf8');
@@ -132,7 +134,10 @@ async function checkFile(): Promise<void> {
     await check(`Node ${version}: Vitest`, () => checkRunner(dir, node, 'vitest'));
     await check(`Node ${version}: Jest`, () => checkRunner(dir, node, 'jest'));
   }
-  if (values.nodes !== undefined) await checkOtherStacks(home, file, check);
+  if (!values.whole) return;
+  for (const version of ['16', '20', '24'])
+    await check(`Node ${version} is refused`, async () => checkRefusals({ node: await installNode(version), project: dir }));
+  await checkOtherStacks(home, file, check);
 }
 
 async function checkOwnGrpc(): Promise<void> {
@@ -245,7 +250,7 @@ test.each(['in memory', 'with a data dir'])('a server %s', async (kind) => {
 
 async function checkReleases(): Promise<void> {
   await check('release tarballs with pnpm 12', () => checkRelease(home, 'pnpm', 'pnpm@12'));
-  if (values.nodes === undefined) return;
+  if (!values.whole) return;
   await check('release tarballs with yarn 4', () => checkRelease(home, 'yarn', '@yarnpkg/cli-dist@4'));
   await check('release tarballs with yarn 1', () => checkRelease(home, 'yarn', 'yarn@1'));
   await check('release tarballs at a URL with pnpm 10', () => checkReleaseAtUrl(home));
@@ -259,16 +264,11 @@ async function checkUpdatesFrom(kind: SourceKind): Promise<void> {
     await checkUpdates({ home, file, kind, tool, check }).catch((error: unknown) => failed.push(`${tool} from ${kind}: ${error}`));
 }
 
-/** Returns the paths of the Node versions given by `--nodes`, installed from npm. Default: the current Node. */
-async function nodes(): Promise<readonly string[]> {
-  if (values.nodes === undefined) return [process.execPath];
-  return Promise.all(
-    values.nodes.split(',').map(async (version) => {
-      const dir = project(`node-${version}`);
-      await check(`npm install node@${version}`, () => npm(dir, 'install', `node@${version}`));
-      return join(dir, 'node_modules', 'node', 'bin', 'node');
-    }),
-  );
+/** Installs a version of Node from npm, and returns its path. */
+async function installNode(version: string): Promise<string> {
+  const dir = project(`node-${version}`);
+  await check(`npm install node@${version}`, () => npm(dir, 'install', `node@${version}`));
+  return join(dir, 'node_modules', 'node', 'bin', 'node');
 }
 
 try {

@@ -5,12 +5,16 @@ import { startServer } from '@conclave/server';
 import { blocksOf } from '@conclave/testkit';
 import { Program, run } from './program.ts';
 
-const [, installs = ''] = /Save it as `app.mts`, install (.*?)and run/s.exec(readFileSync('README.md', 'utf8')) ?? [];
+/** Packages that the README's later examples need beside Conclave. */
+export const readmeLibraries: readonly string[] = readFileSync('README.md', 'utf8').match(/(?<=Run `npm install )\w+/g) ?? [];
 
-/** Packages that the README's programs need beside Conclave. */
-export const readmeLibraries: readonly string[] = [...installs.matchAll(/`(\S+)`/g)].map(([, name = '']) =>
-  name === 'cockatiel' && process.version.startsWith('v20.') ? 'cockatiel@3' : name,
-);
+/** Runs the README's first program as printed, in a project that has only Conclave. It must print no warning. */
+export async function checkFirstScreen(dir: string): Promise<void> {
+  writeFileSync(join(dir, 'app.mts'), blocksOf('README.md', ['ts'])[0] ?? '');
+  const program = new Program([process.execPath, 'app.mts'], dir);
+  equal(await program.exited, 0, program.output);
+  equal(program.output, 'locked\n');
+}
 
 /** Pastes the README's examples into its first program, as it says, and runs that and the worker in a project. */
 export async function checkReadmePrograms(dir: string): Promise<void> {
