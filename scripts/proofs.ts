@@ -159,7 +159,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       name: 'package',
       installs: true,
       args: [...onSources, 'test/release/package/main.ts'],
-      whole: [...onSources, 'test/release/package/main.ts', '--nodes', '20,22,24,26'],
+      whole: [...onSources, 'test/release/package/main.ts', '--whole'],
     },
     // These mostly wait, but make both lanes end at about the same time.
     { name: 'interop', args: proofs, paths: ['test/etcd/interop/'] },

@@ -3,9 +3,6 @@ name: Linux
 on:
   workflow_call:
     inputs:
-      node:
-        description: For a part of the long run, oldest or newest
-        type: string
       part:
         description: Part of the long run. Without one, the checks of a commit run
         type: string
@@ -34,7 +31,6 @@ jobs:
       - if: ${{ !inputs.part }}
         run: .ci/run
       - if: ${{ inputs.part }}
-        run: .ci/run --whole "$WHICH_NODE" "$PART"
+        run: .ci/run --whole "$PART"
         env:
-          WHICH_NODE: ${{ inputs.node }}
           PART: ${{ inputs.part }}

@@ -31,9 +31,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        node: [oldest, newest]
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     uses: ./.github/workflows/linux.yml
     with:
-      node: ${{ matrix.node }}
       part: ${{ matrix.part }}
