@@ -9,6 +9,11 @@ import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, wri
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
+interface Locked {
+  readonly optionalDependencies?: Readonly<Record<string, string>>;
+  readonly dev?: boolean;
+}
+
 const dir = mkdtempSync(join(tmpdir(), 'conclave-lockfile-'));
 try {
   const manifests = [
@@ -27,7 +32,7 @@ try {
   });
   if (npm.status !== 0) process.exit(npm.status ?? 1);
   const lock = JSON.parse(readFileSync(join(dir, 'package-lock.json'), 'utf8'));
-  for (const [path, { optionalDependencies = {}, dev }] of Object.entries(lock.packages)) {
+  for (const [path, { optionalDependencies = {}, dev }] of Object.entries<Locked>(lock.packages)) {
     for (const [name, version] of Object.entries(optionalDependencies)) {
       if (`node_modules/${name}` in lock.packages || `${path}/node_modules/${name}` in lock.packages) continue;
       console.log(`${name}@${version} is not available from the registry; added by name`);
@@ -41,7 +46,7 @@ try {
 }
 
 /** Derives the platform from a package name of the form `<name>-<os>-<cpu>[-<libc>]`. */
-function platformOf(name) {
+function platformOf(name: string): object {
   const match = /(aix|android|darwin|freebsd|linux|netbsd|openbsd|openharmony|sunos|win32)-([a-z0-9]+)(?:-([a-z]+))?$/.exec(name);
   if (match === null) throw new Error(`${name} is missing in the lockfile, and its name does not say for which platform it is`);
   const [, os = '', cpu = '', abi = ''] = match;

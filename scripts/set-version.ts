@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
 
-function refuse(message) {
+function refuse(message: string): never {
   console.error(message);
   process.exit(2);
 }

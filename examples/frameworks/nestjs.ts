@@ -1,4 +1,4 @@
-// A service in NestJS, whose decorators need the compiler: run `npx tsc`.
+// A service in NestJS, whose decorators need the compiler: run `tsc` in this folder.
 // While `conclave dev` runs, start it several times with `node dist/nestjs.js`, and stop any of them.
 // Variables: STORE_URL, PORT, and CACHE_DIR to start while the store is down.
 import type { AddressInfo } from 'node:net';

@@ -1,12 +1,11 @@
 // `npm run sim`: bundles the simulation into one file and runs it, which is a third faster than running the sources. See
 // command.ts for the options.
 import { spawnSync } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { build } from 'esbuild';
 
-const root = fileURLToPath(new URL('../..', import.meta.url));
+const root = join(import.meta.dirname, '../..');
 const bundle = `${root}/.cache/sim/command.mjs`;
-const [major = '20', minor = '19'] = process.versions.node.split('.');
 
 await build({
   absWorkingDir: root,
@@ -15,7 +14,7 @@ await build({
   bundle: true,
   platform: 'node',
   format: 'esm',
-  target: `node${major}.${minor}`,
+  target: 'node26',
   conditions: ['@conclave/source'],
   sourcemap: true,
   // The simulation never loads these packages.

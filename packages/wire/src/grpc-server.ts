@@ -11,7 +11,6 @@ import {
   divertStreams,
   encodingOf,
   handleEveryPath,
-  http2ServersOf,
   http2StreamOf,
   keepLongTimeouts,
   longTimeoutOf,
@@ -71,10 +70,9 @@ class GrpcJsServer implements GrpcServer {
     keepLongTimeouts(this.#server);
     divertStreams(this.#server, (stream, headers) => divert(options, stream, headers));
     this.#admission = new Admission(options.runtime);
-    const isTolerant = tolerateResets(this.#server);
+    tolerateResets(this.#server);
     const injector = this.#server.createConnectionInjector(ServerCredentials.createInsecure());
     this.#accept = (socket) => injector.injectConnection(socket);
-    if (!isTolerant) for (const http2Server of http2ServersOf(this.#server)) this.#admission.limitResets(http2Server);
   }
 
   accept(socket: Duplex, certificateName?: string): void {
@@ -110,12 +108,6 @@ class GrpcJsServer implements GrpcServer {
     this.#calls.delete(stream);
   }
 
-  /** Called when the client is gone or its deadline has passed. */
-  givenUp(stream: GrpcServerStream): void {
-    this.ended(stream);
-    this.#admission.expired(stream.http2);
-  }
-
   #serve(stream: GrpcServerStream): void {
     if (stream.isCancelled) return;
     if (this.#closingReason === undefined) {
@@ -135,7 +127,7 @@ class GrpcJsServer implements GrpcServer {
         resolve();
       });
       for (const call of [...this.#calls]) if (this.#routes.get(call.path)?.kind === 'stream') call.end(StatusCode.UNAVAILABLE, reason);
-      // Since Node 24, grpc-js calls back while calls are still running, so only the sockets tell when they have ended.
+      // grpc-js calls back while calls are still running, so only the sockets tell when they have ended.
       this.#server.tryShutdown(() => undefined);
       void Promise.all([...this.#sockets].map((socket) => new Promise((closed) => socket.once('close', closed)))).then(() => {
         timer.cancel();
@@ -418,7 +410,7 @@ class GrpcServerStream implements ServerStream, MemoryHolder {
     if (this.#ended || this.#cancelled) return;
     this.#cancelled = true;
     this.#deadlineTimer?.cancel();
-    this.#server.givenUp(this);
+    this.#server.ended(this);
     for (const listener of this.#cancelListeners) listener();
   }
 

@@ -1,5 +1,5 @@
 // Compiles and runs the examples of every page. `npm run examples -- guides/locks` selects one page.
-import { existsSync, readFileSync } from 'node:fs';
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { blocksOf, readBlocks } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
@@ -41,14 +41,6 @@ test('a page with independent sections has no example above them', () => {
 
 test('expectations name only pages that begin a program', () => {
   expect(Object.keys(expectations).filter((page) => !names.includes(page))).toEqual([]);
-});
-
-test('pages with `await using` link to the Node versions that support it', () => {
-  const others = pagesWithExamples.filter((page) => page !== 'docs/guides/installing.md');
-  const texts = others.map((page) => ({ page, text: readFileSync(page, 'utf8') }));
-  const unexplained = texts.filter(({ text }) => text.includes('await using') && !text.includes('installing.md#await-using'));
-  expect(unexplained.map(({ page }) => page)).toEqual([]);
-  expect(readFileSync('docs/guides/installing.md', 'utf8')).toContain('\n## `await using`\n');
 });
 
 const fromEtcd3 = 'docs/guides/migrating.md#from-etcd3';

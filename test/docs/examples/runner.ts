@@ -37,8 +37,6 @@ const patienceMs = 120_000;
 /** Runs the first example of a page on its own, exactly as it is printed. */
 export async function checkFirstExample(page: string, { comments }: Expectation, context: TestContext): Promise<void> {
   const [code = ''] = blocksOf(page);
-  // Node 24 and newer would run it.
-  expect(code).not.toMatch(/\busing \w+ =/);
   await using server = await startServer({ listen: '127.0.0.1:0', bcryptCost: 4 });
   const dir = scratchDir(context);
   writeFileSync(join(dir, 'example.mjs'), code.replaceAll(printedAddress, server.endpoints[0] ?? ''));
@@ -63,7 +61,7 @@ export async function checkPrograms(page: string, expectation: Expectation & { t
   let stdout = '';
   let stderr = '';
   for (const program of programs) {
-    writeFileSync(join(dir, 'program.mjs'), transformSync(adapt(program), { loader: 'ts', format: 'esm', target: 'node20' }).code);
+    writeFileSync(join(dir, 'program.mjs'), transformSync(adapt(program), { loader: 'ts', format: 'esm', target: 'node26' }).code);
     const output = await runFile('program.mjs', dir);
     stdout += output.stdout;
     stderr += output.stderr;

@@ -174,7 +174,7 @@ export class Etcd implements Subject {
   }
 }
 
-/** Shortens the start of threads, from Node 22 on. */
+/** Shortens the start of threads. */
 const compileCache = join(import.meta.dirname, '../../../.cache/damage');
 const live = new Set<ChildProcess>();
 

@@ -12,7 +12,7 @@ import { Program, run } from '../../release/package/program.ts';
 
 const home = mkdtempSync(join(tmpdir(), 'conclave-frameworks-'));
 const nest = (version: string): string[] => ['common', 'core', 'platform-express'].map((name) => `@nestjs/${name}@${version}`);
-const shared = ['reflect-metadata@0.2.2', 'zod@4.6.7', '@types/node@20.19.25'];
+const shared = ['reflect-metadata@0.2.2', 'zod@4.6.7', '@types/node@26.6.13'];
 /** The last two major versions of each framework. A project of NestJS 11 is CommonJS. */
 const projects = {
   newest: {

@@ -1,6 +1,6 @@
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 
-const preload = fileURLToPath(new URL('page-size.cjs', import.meta.url));
+const preload = join(import.meta.dirname, 'page-size.cjs');
 
 /** Returns the environment variables with which a process and its children create databases with pages of this size. */
 export function withPages(pageBytes: number): Record<string, string> {

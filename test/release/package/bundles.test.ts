@@ -24,11 +24,3 @@ test('the main entry of the recipes loads nothing of the kit', () => {
     expect([main.some(isInPart), kit.some(isInPart)], part).toEqual([false, true]);
   }
 });
-
-test('no built package declares a variable with `using`, which Node 20 cannot parse', () => {
-  const folders = listFolder('packages')
-    .filter((name) => name !== 'testkit')
-    .map((name) => join('packages', name, 'dist'));
-  const files = folders.flatMap((folder) => listFolder(folder, { recursive: true }).map((file) => join(folder, `${file}`)));
-  expect(files.filter((file) => file.endsWith('.js') && /^\s*(await )?using \w+ =/m.test(readFileSync(file, 'utf8')))).toEqual([]);
-});

@@ -81,13 +81,13 @@ export class Program {
 }
 
 /**
- * Returns the arguments of Node that install a module hook. Node 20 has only `register`, which Node 26 deprecates.
+ * Returns the arguments of Node that install a module hook.
  *
  * @param hook - text of a module that exports `resolve` or `load`, which must not be async
  */
 export function withModuleHook(hook: string): string[] {
   const urlOf = (text: string): string => `data:text/javascript,${encodeURIComponent(text)}`;
   const url = JSON.stringify(urlOf(hook));
-  const install = `import m from 'node:module'; m.registerHooks ? m.registerHooks(await import(${url})) : m.register(${url});`;
+  const install = `import { registerHooks } from 'node:module'; registerHooks(await import(${url}));`;
   return ['--import', urlOf(install)];
 }

@@ -9,8 +9,7 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { Program, run } from './program.ts';
 
 const version = '99.0.0';
-// Verdaccio does not run on Node 20, and the npm of that Node lacks trusted publishing.
-const tools = ['verdaccio@6.10.4', `node-linux-${process.arch}@24`, 'npm@11', 'pnpm@12', 'bun@1.5.0'];
+const tools = ['verdaccio@6.10.4', 'pnpm@12', 'bun@1.5.0'];
 const steps = readFileSync('CONTRIBUTING.md', 'utf8');
 const home = new ScratchDir('registry');
 const clone = join(home.path, 'clone');
@@ -49,7 +48,7 @@ beforeAll(async () => {
   const packages = { '@conclave/*': { access: '$all', publish: '$all' } };
   const config = { storage: 'storage', listen: address, uplinks: {}, packages, web: { enable: false }, max_body_size: '50mb' };
   writeFileSync(join(home.path, 'config.yaml'), JSON.stringify(config));
-  registry = new Program([join(installed, '.bin', 'node'), join(installed, '.bin', 'verdaccio'), '--config', 'config.yaml'], home.path);
+  registry = new Program([process.execPath, join(installed, '.bin', 'verdaccio'), '--config', 'config.yaml'], home.path);
   await registry.says(/http address/);
 
   await run('git', ['clone', '--quiet', resolve('.'), clone]);

@@ -20,7 +20,7 @@ const pin: string = JSON.parse(readFileSync('package.json', 'utf8')).dependencie
 const otherPin = '11.1.0';
 
 /** Package managers, as packages of npm. */
-export const managers: readonly string[] = ['npm@10', 'pnpm@12', 'npm@11', 'npm@12', '@yarnpkg/cli-dist@4'];
+export const managers: readonly string[] = ['npm@11', 'pnpm@12', 'npm@12', '@yarnpkg/cli-dist@4'];
 
 export type SourceKind = 'tarball' | 'git';
 
@@ -106,8 +106,7 @@ function installedPin(dir: string): string {
 export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun): Promise<void> {
   const manager = /yarn|pnpm|npm/.exec(tool)?.[0] ?? '';
   const dir = join(home, `update-${tool.replaceAll(/\W/g, '-')}-${kind}`);
-  // Every version of npm supports Node 24.
-  const shell = await projectFor(dir, [tool, 'node@24']);
+  const shell = await projectFor(dir, [tool]);
   const sources = kind === 'git' ? await gitSources(`${dir}-source`) : tarballSources(`${dir}-source`, file);
   const { install, update } = commandsOf(manager);
 
@@ -145,10 +144,7 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
     const releasedPin = JSON.parse(await run('git', ['show', `${lastRelease}:package.json`])).dependencies.croner;
     await step('install the last release', install, release, releasedPin);
     await step('update from it', update, sources.present, pin);
-    // The changelog has this step for a rollback to 0.8.0.
-    await shell('npm pkg delete peerDependencies peerDependenciesMeta');
     await step('roll back to it', update, release, releasedPin);
-    if (hasPeers) listOptionalPeers(dir);
     await step('update again', update, sources.present, pin);
   } else await step('install', install, sources.present, pin);
   await step('repeat the install', install, sources.present, pin);
@@ -156,7 +152,7 @@ export async function checkUpdates({ home, file, kind, tool, check }: UpdateRun)
   const frozen = { npm: 'npm ci', pnpm: 'pnpm install --frozen-lockfile' }[manager] ?? 'yarn install --immutable';
   await step('install from the lockfile', `rm -rf node_modules; ${frozen}`, '', otherPin);
   await check(`${tool} from ${kind}: the README`, async () => {
-    await shell(`${manager} add ${readmeLibraries.join(' ')} ${manager === 'pnpm' ? "--allow-build='!esbuild'" : ''}`);
+    await shell(`${manager} add ${readmeLibraries.join(' ')}`);
     await checkReadmePrograms(dir);
     const path = `PATH=${dir}-tool/node_modules/.bin:${process.env['PATH']}`;
     await checkFirstMinutes(dir, ['env', path, ...(manager === 'npm' ? ['npx', '--yes=false'] : [manager])]);

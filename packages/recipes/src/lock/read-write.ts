@@ -85,8 +85,7 @@ export class WriteLock extends Lock {
  *
  * A call for the same name from within the body would wait for ever, and rejects with `lock-nested`. Only calls from a body can be
  * detected, so there is no form without a body.
- * That includes work that the body starts without awaiting it. The check uses `AsyncLocalStorage`, which makes every promise of the
- * process a little slower on Node 20 and 22.
+ * That includes work that the body starts without awaiting it.
  *
  * @throws the error of the body; ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lock-nested`, `lease-in-use`
  * @example

@@ -1,4 +1,4 @@
-import { createServer, IncomingMessage, type Server, type ServerResponse } from 'node:http';
+import { createServer, type IncomingMessage, type Server, type ServerResponse } from 'node:http';
 import type { Socket } from 'node:net';
 import { StatusCode } from '@conclave/protocol';
 import {
@@ -104,8 +104,9 @@ export class HttpServer {
       maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes,
       maxTxnOps: settings.maxTxnOps,
     };
-    const requestClass = upgradingOnly((request) => this.#isWebSocket(request));
-    this.#server = createServer({ ...serverOptions, IncomingMessage: requestClass }, (request, response) =>
+    // By default Node would also hand over requests with `Upgrade: h2c`, which Java's HTTP client sends.
+    const shouldUpgradeCallback = (request: IncomingMessage): boolean => this.#isWebSocket(request);
+    this.#server = createServer({ ...serverOptions, shouldUpgradeCallback }, (request, response) =>
       this.#inOrder(request, response, (visit) => this.#serveClient(visit)),
     );
     this.#server.on('upgrade', (request, _socket, head) => this.#upgrade(request, head));
@@ -260,25 +261,6 @@ function toOriginForm(request: HttpRequest): void {
   if (host === undefined) return;
   request.url = rest.startsWith('/') ? rest : `/${rest}`;
   request.headers.host = host;
-}
-
-/**
- * Returns a class of requests that Node upgrades only if `accepts` agrees. Node 20 has no option for this, and would also hand
- * over requests with `Upgrade: h2c`, which Java's HTTP client sends by default.
- */
-function upgradingOnly(accepts: (request: IncomingMessage) => boolean): typeof IncomingMessage {
-  return class extends IncomingMessage {
-    #isAccepted: boolean | undefined;
-
-    get upgrade(): boolean {
-      this.#isAccepted ??= accepts(this);
-      return this.#isAccepted;
-    }
-
-    set upgrade(_byNode: boolean) {
-      // The getter decides.
-    }
-  };
 }
 
 /** Splits a request target. `URL` would throw on some of what clients send. */

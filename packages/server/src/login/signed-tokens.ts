@@ -83,7 +83,7 @@ function verifiesWith({ verifying }: TokenKeys, key: KeyObject): boolean {
   return verifying.some((other) => isSameKey(other, key));
 }
 
-/** Compares the types first. In Node 20, `equals` across types leaves an OpenSSL error behind, which fails the next import of a key. */
+/** Compares the types first. In Node 26.0, `equals` across types leaves an OpenSSL error behind, which fails the next import of a key. */
 function isSameKey(one: KeyObject, other: KeyObject): boolean {
   return one.asymmetricKeyType === other.asymmetricKeyType && one.equals(other);
 }

@@ -1,4 +1,3 @@
-/// <reference lib="es2024.sharedmemory" />
 import { Worker } from 'node:worker_threads';
 import type { DiskCallback } from './disk.ts';
 

@@ -32,7 +32,7 @@ interface Write {
 /** The file system of this machine. */
 export class NodeDisk implements Disk {
   readonly #runtime: NodeDiskOptions['runtime'];
-  /** Keeps open files from the garbage collector, which since Node 25 ends the process when it finds one. */
+  /** Keeps open files from the garbage collector, which ends the process when it finds one. */
   readonly #handles = new Set<fs.promises.FileHandle>();
   readonly #access: number;
   #mode: FlushMode;

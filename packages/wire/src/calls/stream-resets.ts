@@ -8,7 +8,7 @@ const burst = 500;
 const perSecond = 16;
 
 /** Limits the rate at which the streams of one connection are reset. */
-export class ResetAllowance {
+class ResetAllowance {
   readonly #runtime: Runtime;
   #left = burst;
   #countedAt: number;

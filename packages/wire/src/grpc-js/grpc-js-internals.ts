@@ -1,4 +1,4 @@
-import type { ClientHttp2Session, Http2Server, IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2';
+import type { ClientHttp2Session, IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import { types } from 'node:util';
 import type { Channel, Server, ServerInterceptingCall } from '@grpc/grpc-js';
 import { StatusCode } from '../status.ts';
@@ -19,19 +19,9 @@ export interface Decoder {
 /** Limits for the stream resets of a client: at once, and per second. */
 const resetsMax = { streamResetBurst: 1_000_000, streamResetRate: 1_000_000 };
 
-/**
- * Lets clients cancel calls at any rate.
- * @returns whether this version of Node supports the setting, which exists since 22.11.
- */
-export function tolerateResets(server: Server): boolean {
+/** Lets clients cancel calls at any rate. */
+export function tolerateResets(server: Server): void {
   Object.assign(fieldOf(server, 'commonServerOptions') as object, resetsMax);
-  const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
-  return major > 22 || (major === 22 && minor >= 11);
-}
-
-/** Returns the HTTP/2 servers of a gRPC server. There is one per connection injector. */
-export function http2ServersOf(server: Server): readonly Http2Server[] {
-  return [...(fieldOf(server, 'http2Servers') as Map<Http2Server, unknown>).keys()];
 }
 
 /** Returns the HTTP/2 stream of a call. */

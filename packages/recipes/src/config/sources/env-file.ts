@@ -13,7 +13,7 @@ export async function readVariables(paths: readonly string[]): Promise<Variables
   for (const path of paths) {
     const text = await readText(path, '');
     if (text === '') continue;
-    // The parser of Node 20 takes some comments for variables, and ends a quoted text at an escaped quote.
+    // Node's own parser ends a quoted text at an escaped quote.
     const { parse } = await import('dotenv');
     const faults = doubtfulValues(text, parse);
     for (const [name, value] of Object.entries(parse(text))) {

@@ -63,16 +63,9 @@ function isRounded(text: string, parsed: number, whole: bigint | undefined): boo
  * @throws SyntaxError
  */
 export function typedJson(json: string): unknown {
-  JSON.parse(json);
-  // The reviver of Node 20 does not get the text of a value, so each is replaced by its position in a list.
-  const texts: string[] = [];
-  const numbered = json.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.e+-]*|true|false/gi, (token) =>
-    token.startsWith('"') ? token : `${texts.push(token) - 1}`,
+  return JSON.parse(json, (_, value: unknown, context?: { source?: string }) =>
+    typeof value === 'number' || typeof value === 'boolean' ? typedScalar(context?.source ?? String(value), value) : value,
   );
-  return JSON.parse(numbered, (_, value: unknown) => {
-    const text = typeof value === 'number' ? texts[value] : undefined;
-    return text === undefined ? value : typedScalar(text, JSON.parse(text));
-  });
 }
 
 /**
