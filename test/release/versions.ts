@@ -9,6 +9,7 @@ export const versions = {
   '0.6.0': '4b73bd7b',
   '0.7.0': 'c111100e',
   '0.8.0': '0d68e4ef',
+  '0.9.0': '0910b81d',
 } as const;
 
 export type Version = keyof typeof versions;

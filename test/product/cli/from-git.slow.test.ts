@@ -373,11 +373,11 @@ test.runIf(systemHas('posix'))('a month with incidents needs no option for safet
   expect(await shell.run('conclave config show cart\nconclave config history cart')).toContain('login');
   expect(await shell.run('conclave config set cart limit 2500', 2)).toContain('limit');
 
-  // A kill turns the flag off although its default is true, and no import ends it. The last release keeps its default.
+  // A kill turns the flag off although its default is true, and no import ends it.
   await shell.run('conclave flags kill shop payments');
   await shell.run(plainPipeline);
-  await eventually('the kill', () => !conclave.flags.boolean('payments', true) && !old.shop.boolean('payments', false));
-  expect([conclave.flags.value('payments'), old.shop.value('payments')]).toEqual([false, true]);
+  await eventually('the kill', () => !conclave.flags.boolean('payments', true) && !old.shop.boolean('payments', true));
+  expect([conclave.flags.value('payments'), old.shop.value('payments')]).toEqual([false, false]);
   await shell.run('conclave flags revive shop payments');
   await eventually('the end of the kill', () => conclave.flags.boolean('payments', false) && old.shop.boolean('payments', false));
 

@@ -1,11 +1,11 @@
 // Compares the evaluation of random flags with flagd-core. `SEEDS` and `SEED` choose the runs.
 //
-// We differ from it on purpose in these points, which test/release/upgrade/flag-variants.proof.ts compares with 0.8.0:
+// We differ from it on purpose in these points, which test/release/upgrade/flag-variants.proof.ts compares with the last release:
 // - `fractional` splits by a number or a boolean as by its text. flagd-core places nobody.
 // - `fractional` without an id gives null, also within an iterator, where flagd-core fails.
 // - `fractionalHashing: 'cbor'` selects a hashing that flagd-core does not have.
 // - Evaluators may refer to each other in any order, so flagd-core gets the rule without references.
-// - We do not copy a plain context, so a rule also sees its own attributes that are not enumerable. 0.8.0 did not.
+// - We do not copy a plain context, so a rule also sees its own attributes that are not enumerable.
 // - A flag whose rule cannot be compiled is left out, even if it is disabled, and the message names its fault.
 // - A result that has no text gives an error in the details. flagd-core throws.
 // - `$flagd.timestamp` is the time of the client's runtime, and stands still in a snapshot.

@@ -23,9 +23,9 @@ test('processes of the last release and of today share their settings', async ({
   await using oldClient = await earlier.connect({ endpoints: server.address });
   await using client = await connect({ endpoints: server.address });
   const ops = operations(client, { by: 'ada' });
-  const old = await earlier.config(oldClient, 'cart', { ...options, cache: oldCache });
+  const old = await earlier.config(oldClient, 'cart', { ...options, cache: oldCache, report: true });
   const current = await today.config(client, 'cart', { ...options, cache: newCache, report: true });
-  await eventually('the process has reported', () => current.state.isReported);
+  await eventually('both have reported', () => old.state.isReported && current.state.isReported);
   const bothHave = async (max: number, by: string): Promise<void> => {
     await eventually(`both have ${max}`, () => [old, current].every(({ value }) => value.pool.max === max));
     for (const one of [old, current]) expect([one.why('pool.max')?.by, one.state.issues]).toEqual([by, []]);
@@ -37,7 +37,7 @@ test('processes of the last release and of today share their settings', async ({
   const byOld = await old.set('pool.max', 3, { layer: 'service', by: 'old' });
   await bothHave(3, 'old');
   expect(current.why('pool.max')?.reason).toBeUndefined();
-  expect(await ops.config.wait('cart', { revision: byOld })).toMatchObject({ total: 1, isComplete: true });
+  expect(await ops.config.wait('cart', { revision: byOld })).toMatchObject({ total: 2, isComplete: true });
   await ops.changes.undo(byOld);
   await bothHave(2, 'ada');
   await ops.config.set('cart', 'pool', { max: 4 });

@@ -1,4 +1,4 @@
-// No user gets another variant than from 0.8.0. `SEEDS` and `SEED` choose the runs.
+// No user gets another variant than from the last release. `SEEDS` and `SEED` choose the runs.
 import { type FlagContext, flags } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
@@ -15,14 +15,14 @@ import {
   store,
   withoutSource,
 } from '../../product/flags/random-flags.ts';
-import { versions } from '../versions.ts';
+import { lastRelease } from '../versions.ts';
 import { loadRecipes } from './release.ts';
 
 type Compare = (flag: Omit<RandomFlag, 'inlined'>, contexts: readonly (FlagContext | undefined)[]) => Promise<void>;
 
 /** Runs `body` with a function that stores a flag by hand, and compares the answers, issues and warnings of both releases. */
 async function besideRelease(skip: TestContext['skip'], body: (compare: Compare) => Promise<void>): Promise<Set<unknown>> {
-  const earlier = (await loadRecipes(versions['0.8.0'])) ?? skip('the checkout lacks 0.8.0');
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   const codes = new Set<unknown>();
   const logTo = (warnings: object[]) => {
     const warn = (fields: { readonly code?: unknown }): void => {
@@ -40,9 +40,6 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
     const clock = vi.spyOn(runtime, 'wall').mockReturnValue(now * 1_000 + 999);
     onTestFinished(() => clock.mockRestore());
   }
-  // 0.8.0 reads this clock for a rule that takes `$flagd` as a whole.
-  const systemClock = vi.spyOn(Date, 'now').mockReturnValue(now * 1_000);
-  onTestFinished(() => systemClock.mockRestore());
   let projects = 0;
   await body(async (flag, contexts) => {
     const project = `random-${projects++}`;
@@ -50,24 +47,8 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
     ourWarnings.length = 0;
     await store(client, project, flag);
     await using ours = await flags(client, project);
-    await using theirs = await earlier.flags(old, project).catch(() => undefined);
-    // 0.8.0 does not start if the engine throws undefined while it compiles a rule.
-    if (theirs === undefined) {
-      expect(ours.details(flag.name, false).errorCode).toBe('PARSE_ERROR');
-      return;
-    }
-    try {
-      theirs.boolean(flag.name, false);
-    } catch {
-      // 0.8.0 throws at each read of a rule that has `fractional` or `sem_ver`, and a constant part that cannot be computed.
-      return;
-    }
-    ours.boolean(flag.name, false);
-    // If such a part throws a TypeError, 0.8.0 leaves the flag out too, but quotes the source of the engine as the reason.
-    if (/is not a function|^Cannot read properties/.test(theirs.state.issues[0]?.reason ?? '')) {
-      expect(ours.details(flag.name, false).errorCode).toBe('PARSE_ERROR');
-      return;
-    }
+    await using theirs = await earlier.flags(old, project);
+    for (const shop of [theirs, ours]) shop.boolean(flag.name, false);
     expect(ours.state.issues).toEqual(theirs.state.issues);
     for (const [at, context] of contexts.entries())
       expect(answersOf(ours, flag.name, context), `context ${at}`).toEqual(answersOf(theirs, flag.name, context));
@@ -82,45 +63,48 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
 test.for([
   ['well-formed', false],
   ['malformed and unusual', true],
-] as const)('%s random rules give the answers and warnings of 0.8.0', async ([, isWild], { skip }) => {
+] as const)('%s random rules give the answers and warnings of the last release', async ([, isWild], { skip }) => {
   const contexts = fc.array(randomContexts(true), { minLength: 1, maxLength: 24, size: 'max' });
   await besideRelease(skip, (compare) => fc.assert(fc.asyncProperty(randomFlags(isWild), contexts, compare), runs(1_000, 5_000)));
 });
 
-test.for(['text', 'cbor'])('the hashing %s places ids of any length and type like 0.8.0', async (fractionalHashing, { skip }) => {
-  const names = Array.from({ length: 256 }, (_, at) => `v${at}`);
-  const variants = Object.fromEntries(names.map((name) => [name, name]));
-  const buckets = names.map((name, at) => [name, 8_000_000 + at]);
-  const id = { var: 'id' };
-  const ids = [[], [id], [{ cat: [{ var: '$flagd.flagKey' }, id] }], [{ cat: ['\ud83d', id, 'é'] }], [{ if: [id, id, 7] }]];
-  const users = [...oddIds, ...Array.from({ length: 200 }, (_, at) => `user ${at}`)];
-  const contexts = users.map((one) => ({ targetingKey: one as string, id: one }));
-  const codes = await besideRelease(skip, async (compare) => {
-    for (const name of ['f', 'ab', 'abc', 'größe/日本😀', ...[23, 24, 255, 256].map((length) => 'n'.repeat(length))])
-      for (const first of ids) {
-        const targeting = { fractional: [...first, ...buckets] };
-        const definition = { state: 'ENABLED', variants, defaultVariant: 'v0', targeting, metadata: { fractionalHashing } };
-        await compare({ name, definition, evaluators: {} }, contexts);
-      }
-  });
-  expect(codes).toContain('CONCLAVE_FLAG_NOT_EVALUATED');
-});
+test.for(['text', 'cbor'])(
+  'the hashing %s places ids of any length and type like the last release',
+  async (fractionalHashing, { skip }) => {
+    const names = Array.from({ length: 256 }, (_, at) => `v${at}`);
+    const variants = Object.fromEntries(names.map((name) => [name, name]));
+    const buckets = names.map((name, at) => [name, 8_000_000 + at]);
+    const id = { var: 'id' };
+    const ids = [[], [id], [{ cat: [{ var: '$flagd.flagKey' }, id] }], [{ cat: ['\ud83d', id, 'é'] }], [{ if: [id, id, 7] }]];
+    const users = [...oddIds, ...Array.from({ length: 200 }, (_, at) => `user ${at}`)];
+    const contexts = users.map((one) => ({ targetingKey: one as string, id: one }));
+    const codes = await besideRelease(skip, async (compare) => {
+      for (const name of ['f', 'ab', 'abc', 'größe/日本😀', ...[23, 24, 255, 256].map((length) => 'n'.repeat(length))])
+        for (const first of ids) {
+          const targeting = { fractional: [...first, ...buckets] };
+          const definition = { state: 'ENABLED', variants, defaultVariant: 'v0', targeting, metadata: { fractionalHashing } };
+          await compare({ name, definition, evaluators: {} }, contexts);
+        }
+    });
+    expect(codes).toContain('CONCLAVE_FLAG_NOT_EVALUATED');
+  },
+);
 
 // The engine leaves out brackets here, so that this `cat` gives a boolean. flagd-core then places nobody.
-test('an id that is joined from a comparison is placed as by 0.8.0', async ({ skip }) => {
+test('an id that is joined from a comparison is placed as by the last release', async ({ skip }) => {
   const targeting = { fractional: [{ cat: [{ and: [{ '==': [{ var: ['x', true] }, 0] }] }] }, ['a'], ['b']] };
   const definition = { state: 'ENABLED', variants: { a: 'a', b: 'b', c: 'c' }, defaultVariant: 'c', targeting };
   await besideRelease(skip, (compare) => compare({ name: 'f', definition, evaluators: {} }, [{}, { x: 0 }, { x: 1 }]));
 });
 
-test('an evaluator that always throws fails only for the users who reach it, as in 0.8.0', async ({ skip }) => {
+test('an evaluator that always throws fails only for the users who reach it, as in the last release', async ({ skip }) => {
   const evaluators = { sum: { reduce: [['a'], { '+': [{ var: 'accumulator' }, { var: 'current' }] }, 'a'] } };
   const targeting = { if: [{ fractional: [['a', 1]] }, { $ref: 'sum' }] };
   const definition = { state: 'ENABLED', variants: { a: 'a', b: 'b' }, defaultVariant: 'b', targeting };
   await besideRelease(skip, (compare) => compare({ name: 'f', definition, evaluators }, [{}, { targetingKey: 'u' }]));
 });
 
-test('a rule that asks whether the time is missing answers like 0.8.0', async ({ skip }) => {
+test('a rule that asks whether the time is missing answers like the last release', async ({ skip }) => {
   const missing = { missing: ['$flagd.timestamp'] };
   const evaluators = { absent: { missing: ['x', '$flagd.timestamp'] } };
   await besideRelease(skip, async (compare) => {

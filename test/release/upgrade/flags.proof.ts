@@ -5,7 +5,7 @@ import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchServer, ScratchDir } from '@conclave/testkit';
 import { expect, test } from 'vitest';
-import { lastRelease, versions } from '../versions.ts';
+import { lastRelease } from '../versions.ts';
 import { loadRecipes } from './release.ts';
 
 test('processes of the last release and of today read the flags, records and caches of each other', async ({ skip }) => {
@@ -76,10 +76,8 @@ test('the operations of the last release and of today read the reports of flags 
   }
 });
 
-test('processes of 0.8.0 evaluate a rollout of today alike, and an import upgrades theirs', async ({ skip }) => {
-  const earlier =
-    (await loadRecipes<{ rollout: typeof rollout }>(versions['0.8.0'], "export { rollout } from '@conclave/recipes';")) ??
-    skip('the checkout lacks 0.8.0');
+test('a rollout of the last release is no difference for an import, and that release evaluates one of today', async ({ skip }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   await using server = await launchServer();
   await using old = await earlier.connect({ endpoints: server.address });
   await using client = await connect({ endpoints: server.address });
@@ -87,8 +85,9 @@ test('processes of 0.8.0 evaluate a rollout of today alike, and an import upgrad
   const options = { when: { id: 42, roles: { not: 'guest' } } };
   await theirs.set('beta', earlier.rollout(options));
   const imported = await operations(client).flags.import('shop', { flags: { beta: { rollout: options } } });
-  expect(imported).toMatchObject({ differences: [], upgrades: ['beta'] });
-  await eventually('the earlier release has the upgrade', () => theirs.boolean('beta', false, { id: '42', roles: ['staff'] }));
-  expect(theirs.boolean('beta', true, { id: 42, roles: ['guest'] })).toBe(false);
+  expect(imported.differences).toEqual([]);
+  await operations(client).flags.set('shop', 'gamma', rollout(options));
+  await eventually('the earlier release has the rollout', () => theirs.boolean('gamma', false, { id: '42', roles: ['staff'] }));
+  expect(theirs.boolean('gamma', true, { id: 42, roles: ['guest'] })).toBe(false);
   expect(theirs.state.issues).toEqual([]);
 });

@@ -53,7 +53,7 @@ test('the operations show and release a lock of the last release, and both relea
   expect((await earlier.leader(old, 'boss'))?.value).toBe('new');
 });
 
-test('the lock of an owner shares its queue with processes of the last release', async ({ skip }) => {
+test("the last release and today share the queue of a lock, and extend the owners' locks of each other", async ({ skip }) => {
   const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
   await using server = await launchServer();
   await using old = await earlier.connect({ endpoints: server.address });
@@ -66,12 +66,18 @@ test('the lock of an owner shares its queue with processes of the last release',
     await client.put('work', `${token}`);
     holders--;
   };
-  const checkOut = async (owner: string): Promise<void> => {
-    await today.lock(client, 'shared', { owner, ttlSeconds: 600 });
-    await body(await today.lock(client, 'shared', { owner, ttlSeconds: 900 }));
-    expect(await today.unlock(client, 'shared', { owner })).toBe(true);
+  const ours = { recipes: today, client };
+  const theirs = { recipes: earlier, client: old };
+  // One release takes and ends the lock, and the other extends it in between.
+  const checkOut = async (at: number): Promise<void> => {
+    const owner = `checkout-${at}`;
+    const taker = at % 2 === 0 ? ours : theirs;
+    const extender = at % 2 === 0 ? theirs : ours;
+    await taker.recipes.lock(taker.client, 'shared', { owner, ttlSeconds: 600 });
+    await body(await extender.recipes.lock(extender.client, 'shared', { owner, ttlSeconds: 900 }));
+    expect(await taker.recipes.unlock(taker.client, 'shared', { owner })).toBe(true);
   };
-  await Promise.all(Array.from({ length: 20 }, (_, at) => [earlier.lock(old, 'shared', body), checkOut(`checkout-${at}`)]).flat());
+  await Promise.all(Array.from({ length: 20 }, (_, at) => [earlier.lock(old, 'shared', body), checkOut(at)]).flat());
   expect(tokens).toHaveLength(40);
   expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
 });

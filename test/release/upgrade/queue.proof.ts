@@ -1,24 +1,23 @@
-// Consumers of the last release without timers meet items that today's producers replace and remove.
+// Consumers of the last release meet items that today's producers replace and remove.
 import { queue } from '@conclave/recipes/kit';
 import type { operations } from '@conclave/recipes/operations';
 import { connect, isConclaveError, prefix } from '@conclave/sdk';
 import { eventually, testTargets } from '@conclave/testkit';
 import { test } from 'vitest';
-import { versions } from '../versions.ts';
+import { lastRelease } from '../versions.ts';
 import { loadRecipes } from './release.ts';
 
-const commit = versions['0.8.0'];
 const root = 'conclave/queue/1/timers/';
 const patienceMs = 60_000;
 const release = await loadRecipes<{ queue: typeof queue; operations: typeof operations }>(
-  commit,
+  lastRelease,
   "export { queue } from '@conclave/recipes/kit'; export { operations } from '@conclave/recipes/operations';",
 );
 
 test.for(testTargets().filter(({ skip }) => skip === undefined))(
-  'consumers of 0.8.0 run exactly the timers that stay, and leave no key behind, on $name',
+  'consumers of the last release run exactly the timers that stay, and leave no key behind, on $name',
   async ({ start }, { skip, expect }) => {
-    const earlier = release ?? skip(`the checkout lacks ${commit}`);
+    const earlier = release ?? skip(`the checkout lacks ${lastRelease}`);
     await using server = await start();
     await using old = await earlier.connect({ endpoints: server.address, deadlineMs: patienceMs });
     await using client = await connect({ endpoints: server.address, deadlineMs: patienceMs });

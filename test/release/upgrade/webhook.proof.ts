@@ -13,7 +13,8 @@ import { loadRecipes } from './release.ts';
 
 const patienceMs = 120_000;
 const today = { connect, operations, startWebhook };
-const moreExports = "export { operations } from '@conclave/recipes/operations'; export { startWebhook } from '@conclave/dashboard';";
+const moreExports =
+  "export { operations } from '@conclave/recipes/operations'; export { startWebhook } from '@conclave/dashboard/internal';";
 
 test('the webhooks of the last release and of today continue at the position of each other', async ({ skip }) => {
   const earlier = (await loadRecipes<typeof today>(lastRelease, moreExports)) ?? skip(`the checkout lacks ${lastRelease}`);

@@ -9,9 +9,4 @@ export interface Exception {
   readonly reason: string;
 }
 
-const reason = 'config reports by default, so each process writes its record once, and renews a lease';
-
-export const exceptions: readonly Exception[] = [
-  { cells: /staleAfterMs/, bounds: { 'requests a minute at rest': 310 }, reason },
-  { cells: /./, bounds: { 'requests a minute at rest': 145 }, reason },
-];
+export const exceptions: readonly Exception[] = [];
