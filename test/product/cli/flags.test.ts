@@ -222,7 +222,7 @@ test('a kill takes the report of an older release as unknown, and keeps its JSON
 
 test('an import says that a killed flag stays off', async () => {
   await declare({ cart: { defaults: { pay: true } } });
-  expect((await run('flags kill shop pay')).stderr).toContain('cart declares true: processes of 0.8.0 or older keep that default');
+  expect((await run('flags kill shop pay')).stderr).toBe('');
   const warning = 'pay is killed, and stays so until you revive it: it is off for everyone';
   expect((await run('flags import shop - --yes --overwrite', 'flags: { pay: false }')).stderr).toContain(warning);
   expect((await run('flags import shop - --yes', 'flags: { pay: false }')).stderr).toBe('');

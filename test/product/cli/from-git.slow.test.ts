@@ -240,12 +240,7 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   edit(flagsFile, 'flags:', 'undeclared: [chat]\nflags:\n  payments: true\n  coupons: true\n  refunds: true\n  chat: true');
   await shell.run(ofFlags);
   const gets = (name: string, value: boolean) => eventually(`cart gets ${value} for ${name}`, () => cart?.shop.value(name) === value);
-  const declarations = {
-    payments: 'cart declares true',
-    coupons: undefined,
-    refunds: 'cart declares true, worker declares false',
-  };
-  for (const [name, declared] of [...Object.entries(declarations), ['chat', undefined]]) {
+  for (const name of ['payments', 'coupons', 'refunds', 'chat']) {
     const lines = [
       'kill shop NAME --dry-run',
       'kill shop NAME',
@@ -255,9 +250,8 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
       'set shop NAME false',
     ];
     for (const line of lines) {
-      const output = await shell.run(`conclave flags ${line.replace('NAME', `${name}`)}`);
+      const output = await shell.run(`conclave flags ${line.replace('NAME', name)}`);
       if (line !== 'set shop NAME false') expect(output).toMatch(/off for everyone/i);
-      if (line.startsWith('kill')) expect(/(cart declares .*): processes of 0.8.0/.exec(output)?.[1], output).toBe(declared);
       if (line.startsWith('set')) expect(output).toContain('is killed, so the value has no effect until');
     }
   }

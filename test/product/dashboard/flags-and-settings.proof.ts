@@ -122,11 +122,11 @@ test('enables, kills, revives, describes and deletes a flag', async () => {
 });
 
 test.for([
-  ['true', { cart: true }, 'cart declares true'],
-  ['false', { cart: false }, 'cart declares false'],
-  ['both', { cart: true, web: false }, 'cart declares true, web declares false'],
-  ['none', {}, undefined],
-] as const)('a kill turns a flag off if the declared defaults are %s', async ([kind, defaults, declared]) => {
+  ['true', { cart: true }],
+  ['false', { cart: false }],
+  ['both', { cart: true, web: false }],
+  ['none', {}],
+] as const)('a kill turns a flag off if the declared defaults are %s', async ([kind, defaults]) => {
   const project = `incident-${kind}`;
   await ops.flags.set(project, 'payments', true);
   const readers: Flags<{ payments: boolean }>[] = [];
@@ -136,12 +136,9 @@ test.for([
     readers.push(await flags(own, project, { defaults: { payments }, report: true }));
   }
   await show(page, `flags?project=${project}&name=payments`);
-  await see(page, declared === undefined ? 'On for everyone' : `Declared by ${Object.keys(defaults).join(', ')}`);
+  await see(page, kind === 'none' ? 'On for everyone' : `Declared by ${Object.keys(defaults).join(', ')}`);
   await button('Kill payments').click();
   await see(dialog, 'It is off for everyone');
-  const hasTrue = Object.values<boolean>(defaults).includes(true);
-  const note = /Reports say that (.*?): processes of 0.8.0/.exec(await dialog.innerText());
-  expect(note?.[1]).toBe(hasTrue ? declared : undefined);
   expect(await violationsOf(page)).toEqual([]);
   await confirm('Kill');
   await see(page, 'Killed by ada');

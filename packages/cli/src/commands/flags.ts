@@ -38,9 +38,6 @@ interface Named {
   readonly flag: string;
 }
 
-/** Time that a kill waits for the reports of applications, after its write. */
-const reportsDeadlineMs = 1_000;
-
 const projectArgument: Parameters = { '<project>': 'Name of the project' };
 const named = { arguments: { ...projectArgument, '<flag>': 'Name of the flag' }, complete: completeNames };
 
@@ -261,7 +258,6 @@ const kill: Command<Named> = {
       const changed = isKilled ? { revision: '0' } : await (await cli.operations()).flags.kill(project, flag, cli.change);
       cli.show(changed, [outcome(changed, `Killed ${flag} in ${project}`, `${flag} is killed already`), effect]);
     }
-    await warnOfOlderReleases(old, cli);
   },
 };
 
@@ -602,12 +598,4 @@ function warnIfKilled(flag: FlagInfo, part: 'value' | 'rule' | 'percentage', cli
   const dashes = project.startsWith('-') || name.startsWith('-') ? '-- ' : '';
   const command = cli.withConnection(`conclave flags revive ${dashes}${shellWord(project)} ${shellWord(name)}`);
   cli.terminal.warn(`${name} is killed, so the ${part} has no effect until you run "${command}"`);
-}
-
-/** Warns if an application declares `true` for a killed flag. Never rejects. */
-async function warnOfOlderReleases({ project, name }: FlagInfo, cli: Context): Promise<void> {
-  const { flags } = await cli.operations();
-  // The kill is done, and reports only add a hint.
-  const declared = await flags.declaredDefaults(project, name, { deadlineMs: reportsDeadlineMs, ...cli.request }).catch(() => undefined);
-  if (declared?.hasTrue) cli.terminal.warn(`${(await cli.forPeople(declared)).text}: processes of 0.8.0 or older keep that default`);
 }

@@ -240,7 +240,6 @@ function One({ project, name }: { project: string; name: string }) {
                 Killed{flag.killedBy && ` by ${flag.killedBy}`}. {killEffect(flag)}, and the rules have no effect until you revive the flag.
               </Notice>
             )}
-            {flag?.state === 'killed' && <OlderReleases flag={flag} />}
             {flag?.issue && <Notice tone={flag.state === 'invalid' ? 'critical' : 'warning'}>{sentence(flag.issue)}</Notice>}
             {mismatch && <Notice tone={mismatch.kind === 'undeclared' ? 'info' : 'warning'}>{sentence(mismatch.message)}</Notice>}
             {flag && <Audience flag={flag} />}
@@ -297,15 +296,9 @@ function Kill({ flag }: { flag: FlagInfo }) {
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
       <p>{killEffect(flag)} at once. The rules are kept until you revive the flag.</p>
-      <OlderReleases flag={flag} />
       <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );
-}
-
-function OlderReleases({ flag: { declaredDefaults } }: { flag: FlagInfo }) {
-  if (!declaredDefaults?.hasTrue) return null;
-  return <Notice tone="warning">Reports say that {declaredDefaults.text}: processes of 0.8.0 or older keep that default.</Notice>;
 }
 
 function Revive({ flag, listedAt }: { flag: FlagInfo; listedAt: string }) {

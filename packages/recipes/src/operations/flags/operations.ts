@@ -33,13 +33,13 @@ import {
   importRules,
 } from '../../flags/editing/flag-editor.ts';
 import { type FlagFile, readFlagFile, toShortFile, toYaml } from '../../flags/editing/flag-file.ts';
-import { type DeclaredDefaults, exportOf, type FlagExport, type FlagInfo, flagsIn } from '../../flags/editing/flag-info.ts';
+import { exportOf, type FlagExport, type FlagInfo, flagsIn } from '../../flags/editing/flag-info.ts';
 import type { FlagRule } from '../../flags/editing/flag-rules.ts';
 import type { ShortFlag } from '../../flags/editing/short-form.ts';
 import { FlagCompiler } from '../../flags/evaluation/flag-compiler.ts';
 import type { FlagRollBackOptions } from '../../flags/flags.ts';
 import { FlagLayout, flagsRoot, placeOf, reportsRoot } from '../../flags/layout.ts';
-import { defaultsOf, type FlagMismatch, mismatchesOf, reportsIn, withApplications } from '../../flags/report.ts';
+import { type FlagMismatch, mismatchesOf, reportsIn, withApplications } from '../../flags/report.ts';
 import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts';
 import { type CheckedFlagImport, checkRules, type FlagFileOptions, ImportCheck } from './import-check.ts';
 import { prepareRollout, type RolloutPlan } from './rollout-plan.ts';
@@ -143,7 +143,6 @@ const tables = {
  * ops.flags.watch().subscribe((now) => console.log(now.flags.length)).unsubscribe();
  * ops.flags.watchHistory('shop').subscribe((now) => console.log(now.changes.length)).unsubscribe();
  *
- * console.log(await ops.flags.declaredDefaults('shop', 'new-checkout')); // undefined
  * console.log(await ops.flags.turnedOn('shop', { revive: 'new-checkout' })); // []
  * console.log((await ops.flags.exportShort('shop')).yaml);
  * const { file } = await ops.flags.export('shop');
@@ -169,12 +168,6 @@ export class FlagOperations {
   watch(options: FlagFilter = {}): Feed<FlagList> {
     const checked = tables.watch.check(options);
     return watchListing(this.#operator.client, this.#query(checked));
-  }
-
-  /** @hidden Returns the field of that name of a listed flag, with one request for the reports. */
-  async declaredDefaults(project: string, name: string, options: CallOptions = {}): Promise<DeclaredDefaults | undefined> {
-    const { kvs } = await this.#operator.client.list(prefix(new FlagLayout(project).reports), readTable.check(options));
-    return defaultsOf(reportsIn(kvs, []).get(project)?.get(name) ?? []);
   }
 
   /** @hidden Returns the features that a change would turn on. It knows the defaults in the code only from the reports. */
