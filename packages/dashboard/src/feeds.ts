@@ -115,7 +115,7 @@ export const feeds = {
     (ops) => ops.queues.watch(),
     ({ queues }) => queues,
     (one) =>
-      one.dead > 0 || one.isUnattended || one.isSlow || one.isFull || Boolean(one.pause) || one.consumers.some(({ isHung }) => isHung),
+      one.dead > 0 || one.isUnattended || one.isSlow || one.isFull || one.pause !== null || one.consumers.some(({ isHung }) => isHung),
   ),
   queue: live(
     ({ ops }, { name }: Named) => ops.queues.watchOne(`${name}`),

@@ -281,7 +281,7 @@ function itemsOf({ state, items: all, next }: QueueItemPage): View {
 
 function detailsOf({ queue, deadLetters }: WorkQueueDetails): View {
   if (queue === null) return 'The queue has neither items nor consumers.';
-  const consumers = queue.consumers.map(({ process, running, abandoned = 0, concurrency, id, busySince, isHung, isFull }) => [
+  const consumers = queue.consumers.map(({ process, running, abandoned, concurrency, id, busySince, isHung, isFull }) => [
     processName(process),
     `${running + abandoned} of ${concurrency}`,
     id,

@@ -181,9 +181,9 @@ function Consumers({ queue: { consumers, pause } }: { queue: WorkQueueInfo }) {
           { title: 'Running', cell: (consumer) => <Load consumer={consumer} /> },
           {
             title: 'Longest run',
-            cell: ({ busySince, timeLimitMs, running }) => (
+            cell: ({ busySince, timeLimitMs }) => (
               <>
-                {(busySince || running > 0) && <Time at={busySince} isAge />}
+                {busySince && <Time at={busySince} isAge />}
                 {timeLimitMs && <Detail>Time limit {elapsed(timeLimitMs)}</Detail>}
               </>
             ),
@@ -203,7 +203,7 @@ function rowsOf(all: readonly QueueConsumerInfo[], from: number) {
 }
 
 function ConsumerState({ consumer, isPaused }: { consumer: QueueConsumerInfo; isPaused: boolean }) {
-  const { isHung, isFull, running, abandoned = 0 } = consumer;
+  const { isHung, isFull, running, abandoned } = consumer;
   const isBusy = running + abandoned > 0;
   if (isHung) return <Badge tone="critical">Hung</Badge>;
   if (isPaused) return <Badge tone="info">{isBusy ? 'Finishing' : 'Paused'}</Badge>;
@@ -211,7 +211,7 @@ function ConsumerState({ consumer, isPaused }: { consumer: QueueConsumerInfo; is
   return isBusy ? <Badge tone="good">Working</Badge> : <Badge>Idle</Badge>;
 }
 
-function Load({ consumer: { running, abandoned = 0, concurrency, isHung, isFull } }: { consumer: QueueConsumerInfo }) {
+function Load({ consumer: { running, abandoned, concurrency, isHung, isFull } }: { consumer: QueueConsumerInfo }) {
   const used = running + abandoned;
   return (
     <>

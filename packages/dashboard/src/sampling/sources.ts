@@ -139,7 +139,7 @@ async function readQueues(turn: Turn<Values['queues']>): Promise<Values['queues'
     const left = added < 0 || before === undefined ? Number.NaN : added - sizeOf(row) + sizeOf(before);
     return { ...row, addRate: rateOf(added, turn), finishRate: rateOf(left, turn) };
   };
-  const all = list.queues.map(({ name, waiting, delayed, running, dead, added = 0, consumers, oldestAt }) => {
+  const all = list.queues.map(({ name, waiting, delayed, running, dead, added, consumers, oldestAt }) => {
     const oldestMs = oldestAt === null ? 0 : Math.max(0, turn.at - Date.parse(oldestAt));
     const row = { waiting, delayed, running, dead, added, consumers: consumers.length, oldestMs };
     return [name, withRates(row, previous?.rows.get(labelOf(name)))] as const;

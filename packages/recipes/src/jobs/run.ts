@@ -71,14 +71,13 @@ export interface ScheduledRun {
   readonly endedAt: Date | undefined;
   /** Message of the error of the latest attempt, cut to 1000 characters; undefined if it succeeded. */
   readonly error: string | undefined;
-  /** Always set by `runs`, as are `attempt` and `isManual`. They are optional for programs that build a run themselves. */
-  readonly result?: RunResult;
+  readonly result: RunResult;
   /** Number of the latest attempt, from 1. */
-  readonly attempt?: number;
+  readonly attempt: number;
   /** Undefined for a run that 0.1.0 has recorded, or with `identity: false`. */
-  readonly process?: ProcessInfo | undefined;
+  readonly process: ProcessInfo | undefined;
   /** Whether `run` has requested it. */
-  readonly isManual?: boolean;
+  readonly isManual: boolean;
 }
 
 /** Number of scheduled runs, and of manual runs, that the store keeps. */

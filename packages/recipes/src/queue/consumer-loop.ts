@@ -330,7 +330,6 @@ class ConsumerLoop {
       passed: this.#reader.order.passed,
       failing: this.#consumer.isFailing || undefined,
       // The fields below are for operators. Other consumers read this record too, so an idle one leaves out what it can.
-      pauses: true,
       abandoned: abandoned || undefined,
       busySince,
       timeLimitMs: busySince && settings.timeLimitMs && Math.min(Math.ceil(settings.timeLimitMs), Number.MAX_SAFE_INTEGER),

@@ -108,7 +108,7 @@ function nameOf({ id, process }: QueueConsumerInfo): string {
 }
 
 function loadOf(consumer: QueueConsumerInfo): string {
-  const { running, abandoned = 0, concurrency, busySince, timeLimitMs } = consumer;
+  const { running, abandoned, concurrency, busySince, timeLimitMs } = consumer;
   const since = busySince ? `, the oldest since ${busySince}` : '';
   const limit = timeLimitMs ? `, with a time limit of ${grouped(timeLimitMs)} ms` : '';
   return `${nameOf(consumer)} runs ${running + abandoned} of ${counted(concurrency, 'item')}${since}${limit}`;

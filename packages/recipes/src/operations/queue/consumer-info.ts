@@ -10,17 +10,15 @@ export interface QueueConsumerInfo {
   readonly running: number;
   readonly concurrency: number;
   /** Number of bodies that still run although their items were lost with an earlier lease. They count towards `concurrency`. */
-  readonly abandoned?: number;
-  /** Start of its oldest body that has not ended. Null if it is idle, or of a release that does not record the time. */
-  readonly busySince?: string | null;
+  readonly abandoned: number;
+  /** Start of its oldest body that has not ended. Null if it is idle. */
+  readonly busySince: string | null;
   /** Time limit of its bodies. Null if it has none, or is idle. */
-  readonly timeLimitMs?: number | null;
+  readonly timeLimitMs: number | null;
   /** True if it takes no further item, because all its places are in use, or because it is closing. */
-  readonly isFull?: boolean;
+  readonly isFull: boolean;
   /** True if a body is 10 s past its time limit or, without a limit, has run for 5 minutes. */
-  readonly isHung?: boolean;
-  /** Never set, because every consumer obeys a pause. */
-  readonly ignoresPause?: boolean;
+  readonly isHung: boolean;
 }
 
 /** Time after which a body without a time limit counts as hung. */
@@ -29,7 +27,7 @@ const hungMs = 300_000;
 const graceMs = 10_000;
 
 /** Describes the consumers among some keys. A key without a lease was written by hand, and is none. */
-export function consumersIn(kvs: readonly KeyValue[], nowMs: number): Required<Omit<QueueConsumerInfo, 'ignoresPause'>>[] {
+export function consumersIn(kvs: readonly KeyValue[], nowMs: number): QueueConsumerInfo[] {
   return kvs
     .filter(({ lease }) => lease !== 0n)
     .map((kv) => {

@@ -74,13 +74,13 @@ export interface WorkQueueInfo extends QueueCounts {
   /** True if it has reached `maxItems`. */
   readonly isFull: boolean;
   /** Number of items that were ever added. */
-  readonly added?: number;
+  readonly added: number;
   /** Null unless it is paused. */
-  readonly pause?: QueuePause | null;
+  readonly pause: QueuePause | null;
   /** True if it has been paused for 15 minutes. */
-  readonly isPausedForLong?: boolean;
+  readonly isPausedForLong: boolean;
   /** Dead letter that failed last. Of more than 500, only the first 500 by id are compared, and `isLatest` is false. Null without any. */
-  readonly lastFailure?: (Pick<DeadLetter, 'id' | 'error' | 'failedAt'> & { readonly isLatest: boolean }) | null;
+  readonly lastFailure: (Pick<DeadLetter, 'id' | 'error' | 'failedAt'> & { readonly isLatest: boolean }) | null;
   readonly consumers: readonly QueueConsumerInfo[];
 }
 
