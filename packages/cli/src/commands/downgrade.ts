@@ -46,8 +46,7 @@ async function begin(version: string, cli: Context): Promise<void> {
       error.outcome === 'unknown' ? await maintenance.validateDowngrade(version, cli.request).catch((now) => now.code) : undefined;
     if (check !== 'downgrade-in-progress') throw error;
   });
-  // 0.8.0 accepts a version with a suffix, which has the minor version of the members.
-  const reported = version.includes('-format') ? version : `${version.split('.', 2).join('.')}.`;
+  const reported = `${version.split('.', 2).join('.')}.`;
   for (const member of members) {
     const late = new Failure(
       'failed',

@@ -109,7 +109,7 @@ export const once: Command<Input & { readonly keep?: number }> = {
       throw new Failure(
         'usage',
         `once needs --keep, the time after which "${input.name}" may run again`,
-        'Pass --keep forever for a migration, or --keep 1d, which was the default up to 0.8.0.',
+        'Pass --keep forever for a migration, or --keep 1d for one day.',
       );
     await takeTurn(`the turn to run "${input.name}"`, input, cli, async ({ client, program, options }) => {
       const recipes = await import('@conclave/recipes');

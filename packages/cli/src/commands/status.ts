@@ -52,7 +52,7 @@ function view(cluster: ClusterStatus, cli: Context): View {
       paragraph([
         tinted('warn', `A downgrade to ${target} is in progress.`),
         ' A member is ready for the older release once its STORAGE shows that version.',
-        ' If the members are Conclave after 0.8.0, they never get there: run "conclave members downgrade --cancel".',
+        ' Members of Conclave never get there: run "conclave members downgrade --cancel".',
       ]),
     members.length > 0 && ['', table(header, rows)],
     members.some(({ error }) => error !== null) && '',

@@ -116,7 +116,7 @@ async function runOnce(
   assertClient(client);
   if (keepSeconds === undefined)
     throw invalidArgument(
-      `once needs the option keepSeconds, after which "${name}" may run again: pass Infinity for a migration, or 86_400 for one day, which was the default up to 0.8.0`,
+      `once needs the option keepSeconds, after which "${name}" may run again: pass Infinity for a migration, or 86_400 for one day`,
     );
 
   const done = onceDoneRoot + namePart(name);

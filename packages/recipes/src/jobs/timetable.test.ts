@@ -21,7 +21,8 @@ test.each([
 ])('refuses %s, with one form for the days of cron and one for its own', async (pattern, cronDays) => {
   const error = await open(pattern).catch((thrown) => thrown);
   expect(error).toMatchObject({ code: 'invalid-argument' });
-  const [, both, either] = /write "(.*)" to run it as a crontab does, or "(.*)" to keep/.exec(error.message) ?? [];
+  const [, both, either] =
+    /write "(.*)" to run it when both match, as a crontab does, or "(.*)" to run it when either/.exec(error.message) ?? [];
   expect(await countDays(both!)).toBe(cronDays);
   expect(await countDays(either!)).toBe(await countDays(pattern));
   for (const form of [both!, either!]) await open(form);

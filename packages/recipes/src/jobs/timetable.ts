@@ -109,5 +109,5 @@ export function differenceFromCron(pattern: string): string | undefined {
     [...fields.slice(0, dayAt), days, fields[dayAt + 1], weekdays, ...fields.slice(dayAt + 3)].join(' ');
   const both = written(day, `+${weekday}`);
   const either = written(day.replace(/^\*/, '1-31'), weekday.replace(/^\*/, '0-6'));
-  return `a crontab runs "${pattern}" when both fields of days match, and Conclave up to 0.8.0 ran it when one did: write "${both}" to run it as a crontab does, or "${either}" to keep the old days`;
+  return `"${pattern}" restricts both fields of days: write "${both}" to run it when both match, as a crontab does, or "${either}" to run it when either does`;
 }

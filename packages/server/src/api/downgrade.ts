@@ -22,8 +22,7 @@ const targetVersion = '3.6.0';
 const format1Target = '3.7.0-format1';
 
 const versionPattern = /^\d+\.\d+(?:\.\d+(?:-[\da-z.-]*)?(?:\+[\da-z.-]*)?)?$/i;
-const remedy =
-  'Conclave has no downgrade. To roll back to 0.8.0, restart one member at a time with it. Only 0.8.0 can convert the data for 0.1.0';
+const remedy = 'Conclave has no downgrade. To roll back to the previous release, restart one member at a time with it';
 
 /** A cancellation waits this many times this many milliseconds for the members to publish their versions again. */
 const polls = 100;

@@ -159,7 +159,9 @@ describe('an upgrade', () => {
 it.each(['3.6', '3.7.0-format1', '0.8.0'])('refuses a downgrade to %s, and says how to roll back', async (version) => {
   await start(names);
   for (const action of [Action.VALIDATE, Action.ENABLE])
-    expect(await world.call('a', downgrade, { action, version })).toMatch(/^invalid downgrade target version; .* roll back to 0\.8\.0/);
+    expect(await world.call('a', downgrade, { action, version })).toMatch(
+      /^invalid downgrade target version; .* roll back to the previous release/,
+    );
   expect((await world.ask('a', status, {})).downgradeInfo?.enabled).toBe(false);
 });
 
