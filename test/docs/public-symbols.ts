@@ -10,7 +10,7 @@ export interface PublicSymbol {
   readonly place: string;
   /** Code of the examples in its doc comment. */
   readonly examples: readonly string[];
-  /** True if it occurs in its own example, or in one of its class or interface. A deprecated method needs none. */
+  /** True if it occurs in its own example, or in one of its class or interface. */
   readonly isShown: boolean;
 }
 
@@ -98,11 +98,7 @@ function exportsOf({ file: path }: EntryPoint): readonly Exported[] {
       throw new Error(`${path} must export names explicitly`);
     }
     const from = targetFile(file, statement);
-    // The deprecated exports of the SDK come through its internal entry.
-    const passedOn = from?.endsWith('internal.ts') === true ? exportsOf({ specifier: '', file: from }) : [];
     return statement.exportClause.elements.map(({ name, propertyName = name }) => {
-      const passed = passedOn.find((one) => one.name === name.text);
-      if (passed !== undefined) return passed;
       // Re-exports from another package have their examples there.
       const declarations = from === undefined ? [] : declarationsIn(sourceOf(from), propertyName.text);
       if (from !== undefined && declarations.length === 0) throw new Error(`${path}: ${from} does not declare ${propertyName.text}`);
@@ -125,8 +121,7 @@ function symbolsOf(name: string, declarations: readonly Declared[]): readonly Pu
   const methods = declarations.flatMap((one) => (ts.isClassDeclaration(one) || ts.isInterfaceDeclaration(one) ? methodsOf(one) : []));
   const shown = methods.map(({ name: method, nodes }) => {
     const examples = [...new Set(nodes.flatMap(examplesOf))];
-    const isDeprecated = nodes.every((node) => ts.getJSDocDeprecatedTag(node) !== undefined);
-    const isShown = isDeprecated || examples.length > 0 || own.some((code) => new RegExp(`\\b${method}\\s*(<[^>]*>)?[(:]`).test(code));
+    const isShown = examples.length > 0 || own.some((code) => new RegExp(`\\b${method}\\s*(<[^>]*>)?[(:]`).test(code));
     return { name: `${name}.${method}`, place: placeOf(nodes[0]), examples, isShown };
   });
   // Examples for all methods of a class also count for the class.

@@ -74,7 +74,6 @@ export async function writeReport({ client, project, declaration, signal, isRepe
   const key = new FlagLayout(project).reports + namePart(application);
   const flags = Object.fromEntries([...declaration.flags].map(([name, { type }]) => [name, type]));
   const booleans = [...declaration.flags].flatMap(([name, { type, defaultValue }]) => (type === 'boolean' ? [[name, defaultValue]] : []));
-  // The defaults have their own field, because 0.8.0 drops a report whose `flags` it does not understand.
   const report = { flags, defaults: booleans.length === 0 ? undefined : Object.fromEntries(booleans) };
   const text = JSON.stringify(report);
   const identity = client.context.identity || undefined;

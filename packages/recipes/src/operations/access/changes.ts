@@ -23,7 +23,7 @@ export interface AccessChange {
   readonly value?: string | undefined;
 }
 
-/** Scope of access changes in the journal. Earlier releases read only the scopes that they know, and so skip it. */
+/** Scope of access changes in the journal. */
 const scope = 'access';
 
 /** Users and roles have no keys. An edit names its subject by a key that is never stored, and cannot be undone. */
