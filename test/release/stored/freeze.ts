@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import type { startWebhook } from '@conclave/dashboard/internal';
 import type * as kit from '@conclave/recipes/kit';
 import type { operations } from '@conclave/recipes/operations';
-import { connect, prefix, put } from '@conclave/sdk';
+import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';
 import { conclaveVersion } from '@conclave/wire';
 import { loadRecipes } from '../upgrade/release.ts';
@@ -140,14 +140,30 @@ if (since('0.2.0')) {
   }
 }
 
-// The last write tells the watch where to end. The processes still hold their keys then.
-const end = await reader.put('end', new Date().toISOString());
-const history: FrozenRevision[] = [];
-for await (const { kv, type } of reader.watch(prefix(''), { startRevision: 2n })) {
-  history[Number(kv.modRevision) - 2] ??= [];
-  history.at(-1)?.push(type === 'delete' ? [kv.key] : kv.lease === 0n ? [kv.key, kv.value] : [kv.key, kv.value, `${kv.lease}`]);
-  if (kv.modRevision === end.revision) break;
-}
-writeFileSync(join(dir, 'keys.jsonl'), history.map((writes) => `${JSON.stringify(writes)}\n`).join(''));
+// The processes still hold their keys now.
+await saveHistory(reader, 'keys.jsonl');
 await server[Symbol.asyncDispose]();
+
+if (since('0.9.0')) {
+  await using restored = await launchServer();
+  const own = await release.connect({ endpoints: restored.address, identity });
+  const orders = await release.ids(own, 'orders', { batch: 1 });
+  await orders.next();
+  await own.delete(prefix('conclave/ids/'));
+  const isRefused = ({ code }: { code?: string }): boolean => code === 'ids-went-back';
+  await eventually('the refusal', () => orders.next().then(() => false, isRefused), 60_000);
+  await saveHistory(await connect({ endpoints: restored.address }), 'ids.jsonl');
+}
 process.exit(0);
+
+async function saveHistory(store: Client, file: string): Promise<void> {
+  // The last write tells the watch where to end.
+  const end = await store.put('end', new Date().toISOString());
+  const history: FrozenRevision[] = [];
+  for await (const { kv, type } of store.watch(prefix(''), { startRevision: 2n })) {
+    history[Number(kv.modRevision) - 2] ??= [];
+    history.at(-1)?.push(type === 'delete' ? [kv.key] : kv.lease === 0n ? [kv.key, kv.value] : [kv.key, kv.value, `${kv.lease}`]);
+    if (kv.modRevision === end.revision) break;
+  }
+  writeFileSync(join(dir, file), history.map((writes) => `${JSON.stringify(writes)}\n`).join(''));
+}

@@ -16,8 +16,8 @@ const leaseSeconds = 600;
 const cartValue = { pool: { max: 3 }, login: 'example' };
 
 /** Repeats the writes of a release, each at its revision. */
-async function replay(version: string, client: Client): Promise<void> {
-  const lines = readFileSync(join(folderOf(version), 'keys.jsonl'), 'utf8');
+async function replay(version: string, client: Client, file = 'keys.jsonl'): Promise<void> {
+  const lines = readFileSync(join(folderOf(version), file), 'utf8');
   const history = lines.split('\n').flatMap((line): FrozenRevision[] => (line === '' ? [] : [JSON.parse(line)]));
   for (const id of new Set(history.flat().flatMap(([, , lease]) => lease ?? []))) await client.lease.grantById(BigInt(id), leaseSeconds);
   for (const [at, writes] of history.entries()) {
@@ -210,4 +210,17 @@ describe.for(releases)('the data of %s', (version) => {
     for (const id of await client.lease.list()) await client.lease.revoke(id);
     await expect(ops.config.set('bare', 'max', 'many')).resolves.toMatchObject({ revision: expect.any(String) });
   });
+
+  if (since('0.9.0'))
+    test('refuses ids that went back, until they are raised', async () => {
+      await using c = await cluster({ size: 1 });
+      const client = await c.client();
+      await c.run(replay(version, client, 'ids.jsonl'));
+      const { counters } = operations(client);
+      expect(await c.run(counters.list())).toMatchObject({ ids: [{ name: 'orders' }], problems: [] });
+      const orders = await ids(client, 'orders');
+      await expect(c.run(orders.next())).rejects.toMatchObject({ code: 'ids-went-back' });
+      await c.run(counters.raise('orders', 100));
+      expect(await c.run(orders.next())).toBe(101);
+    });
 });
