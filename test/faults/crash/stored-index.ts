@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import type { StoreBounds } from '@conclave/server/internal';
 import { ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
-import { LmdbBackend } from '../../../packages/server/src/storage/backend/lmdb.ts';
+import { LmdbBackend, loadLmdb } from '../../../packages/server/src/storage/backend/lmdb.ts';
 import { type Crossings, checkIndex, stagesOf } from '../../../packages/server/test/index-check.ts';
 
 /** Returns the environment for a server process whose sweeps and batches of compaction take many steps and commits even under a light load. */
@@ -21,6 +21,7 @@ export function smallBounds(more: Partial<StoreBounds> = {}): Record<string, str
 export async function checkStoredIndex(dataDir: string, crossings?: Crossings): Promise<void> {
   using copy = new ScratchDir('stored-index');
   copyFileSync(join(dataDir, 'member/state/data.mdb'), join(copy.path, 'data.mdb'));
+  await loadLmdb();
   const backend = new LmdbBackend({ path: copy.path, runtime: systemRuntime() });
   try {
     for (const stage of stagesOf(backend)) crossings?.add(stage);

@@ -12,6 +12,7 @@ import { inSlices } from '../mvcc/slicer.ts';
 import type { Backend, Changes } from '../storage/backend/backend.ts';
 import { BufferedStore, defaultBounds, durableIndexOf, type StoreBounds } from '../storage/backend/buffered-store.ts';
 import { Inventory } from '../storage/backend/inventory.ts';
+import { loadLmdb } from '../storage/backend/lmdb.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { ShrinkableBackend } from '../storage/backend/shrinkable-backend.ts';
 import type { Fatal, LocalMemory, Log, RecoveredLog, Snapshots } from '../storage/contract.ts';
@@ -118,6 +119,8 @@ async function inMemory(options: MemberStorageOptions): Promise<MemberStorage> {
 
 async function onDisk(options: MemberStorageOptions, path: string): Promise<MemberStorage> {
   const { ports, runtime } = options;
+  // A simulation replaces both ports, and its time must not depend on a real import.
+  if (ports.disk === undefined || ports.backend === undefined) await loadLmdb();
   const place =
     ports.disk === undefined
       ? await ownedPlace(path, runtime, options.hasPeers ?? false)

@@ -6,9 +6,11 @@ import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import type { Backend } from './backend/backend.ts';
 import { BufferedStore } from './backend/buffered-store.ts';
-import { LmdbBackend } from './backend/lmdb.ts';
+import { LmdbBackend, loadLmdb } from './backend/lmdb.ts';
 import { MemoryBackend } from './backend/memory.ts';
 import { countStart, StoredLocalMemory } from './local-memory.ts';
+
+await loadLmdb();
 
 const runtime = systemRuntime();
 const fatal = (cause: Error): never => {

@@ -3,8 +3,11 @@ import { VirtualRuntime } from '@conclave/testing';
 import { RawClient, ScratchDir, systemHas } from '@conclave/testkit';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { startServer } from '../member/server.ts';
+import { loadLmdb } from '../storage/backend/lmdb.ts';
 import { ShrinkableBackend } from '../storage/backend/shrinkable-backend.ts';
 import { Defragmenter } from './defragmenter.ts';
+
+await loadLmdb();
 
 test.runIf(systemHas('posix'))('a starting member defragments its database only if that frees as much as the threshold', async () => {
   using dir = new ScratchDir('defragment');

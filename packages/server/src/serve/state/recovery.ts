@@ -10,7 +10,7 @@ import { hasCode } from '../../bind.ts';
 import { restoreWithBump } from '../../member/restore.ts';
 import type { SalvageReport } from '../../member/salvage-report.ts';
 import { currentRevision } from '../../mvcc/mvcc.ts';
-import { LmdbBackend } from '../../storage/backend/lmdb.ts';
+import { LmdbBackend, loadLmdb } from '../../storage/backend/lmdb.ts';
 import { checkLmdb } from '../../storage/backend/lmdb-check.ts';
 import { StorageError } from '../../storage/storage-error.ts';
 import { urlOf } from '../address.ts';
@@ -90,6 +90,7 @@ export async function reset(dataDir: string, backupDir: string | undefined): Pro
 
 /** Returns the revisions of the members' folders, also of those that were set aside. The bump covers the rest of their logs. */
 async function revisionsIn(dataDir: string, except: string | undefined): Promise<readonly number[]> {
+  await loadLmdb();
   const revisions: number[] = [];
   for (const name of (await readdir(dataDir)).filter(isMemberFolder)) {
     if (resolve(dataDir, name) === except) continue;

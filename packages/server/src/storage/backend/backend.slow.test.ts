@@ -7,9 +7,11 @@ import * as fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { type Backend, type BackendView, type Change, type Row, type Table, tables } from './backend.ts';
 import { compareBytes } from './bytes.ts';
-import { LmdbBackend } from './lmdb.ts';
+import { LmdbBackend, loadLmdb } from './lmdb.ts';
 import { filedKeyBytes, plainKeyBytesMax, sha256 } from './long-keys.ts';
 import { MemoryBackend } from './memory.ts';
+
+await loadLmdb();
 
 /** Keys around the boundaries: few different bytes, shared prefixes, and lengths near the one from which keys are filed. */
 const byte = fc.constantFrom(0, 1, 0x7f, 0x80, 0xfe, 0xff);

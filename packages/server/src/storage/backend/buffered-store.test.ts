@@ -8,9 +8,11 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { type Backend, type Change, type Changes, durableIndexKey, type Row, type Table } from './backend.ts';
 import { BufferedStore, type StoreBounds } from './buffered-store.ts';
 import { compareBytes } from './bytes.ts';
-import { LmdbBackend } from './lmdb.ts';
+import { LmdbBackend, loadLmdb } from './lmdb.ts';
 import { MemoryBackend } from './memory.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
+
+await loadLmdb();
 
 /** A runtime that runs its timers only when a test calls `fire`. */
 class ManualRuntime implements Runtime {

@@ -9,7 +9,8 @@ import { expect, test } from 'vitest';
 const program = `
 import { isMainThread, parentPort, Worker, workerData } from 'node:worker_threads';
 
-const { LmdbBackend } = await import(${JSON.stringify(new URL('./lmdb.ts', import.meta.url).href)});
+const { LmdbBackend, loadLmdb } = await import(${JSON.stringify(new URL('./lmdb.ts', import.meta.url).href)});
+await loadLmdb();
 
 async function beginCommit(path) {
   const backend = new LmdbBackend({ path, runtime: { endOfTurn: setImmediate, timer: () => ({ cancel() {} }) } });

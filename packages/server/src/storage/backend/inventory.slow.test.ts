@@ -9,9 +9,11 @@ import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest';
 import { type Change, durableIndexKey, incarnationKey, type Table, watermarkKey } from './backend.ts';
 import { BufferedStore, encodeIndex } from './buffered-store.ts';
 import { Inventory } from './inventory.ts';
-import { environment, LmdbBackend } from './lmdb.ts';
+import { environment, LmdbBackend, loadLmdb } from './lmdb.ts';
 import { checkLmdb } from './lmdb-check.ts';
 import { ShrinkableBackend } from './shrinkable-backend.ts';
+
+await loadLmdb();
 
 const dir = new ScratchDir('inventory');
 const intact = join(dir.path, 'intact');

@@ -27,9 +27,11 @@ import { open } from 'lmdb';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { type Change, type Row, tables } from './backend.ts';
 import { ChunkPacker } from './chunk-packer.ts';
-import { environment, LmdbBackend } from './lmdb.ts';
+import { environment, LmdbBackend, loadLmdb } from './lmdb.ts';
 import { type WriterData, type WriterRequest, writerProgram } from './lmdb-writer.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
+
+await loadLmdb();
 
 let path: string;
 beforeEach(() => {

@@ -2,7 +2,7 @@ import { closeSync, existsSync, fsyncSync, mkdirSync, openSync, statSync } from 
 import { dirname, join } from 'node:path';
 import { Worker } from 'node:worker_threads';
 import { describeError, type Runtime, type Timer } from '@conclave/wire';
-import { open, type RootDatabase, type RootDatabaseOptions } from 'lmdb';
+import type { RootDatabase, RootDatabaseOptions } from 'lmdb';
 import { isFullDisk, roomRetryMs, type ShortageListener } from '../disk-room.ts';
 import { type Backend, type BackendView, type Changes, type Row, type RowCount, type ScanOptions, type Table, tables } from './backend.ts';
 import { ChunkPacker } from './chunk-packer.ts';
@@ -12,6 +12,13 @@ import { checkPages } from './lmdb-file.ts';
 import { type WriterData, type WriterReply, type WriterRequest, writerProgram } from './lmdb-writer.ts';
 import { type Digest, filedKey, sha256 } from './long-keys.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
+
+let open: typeof import('lmdb').open;
+
+/** Loads the add-on, which a server in memory does not need. Must have resolved before a database is opened. */
+export async function loadLmdb(): Promise<void> {
+  open ??= (await import('lmdb')).open;
+}
 
 export interface LmdbBackendOptions {
   /** The folder of the database; created if missing. */

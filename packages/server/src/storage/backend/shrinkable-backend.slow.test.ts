@@ -7,9 +7,12 @@ import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { type Backend, type Change, type Changes, tables } from './backend.ts';
 import { BufferedStore } from './buffered-store.ts';
+import { loadLmdb } from './lmdb.ts';
 import { MemoryBackend } from './memory.ts';
 import { RollingCopy } from './rolling-copy.ts';
 import { ShrinkableBackend } from './shrinkable-backend.ts';
+
+await loadLmdb();
 
 const keyOf = (number: number): Buffer => Buffer.from(String(number).padStart(6, '0'));
 

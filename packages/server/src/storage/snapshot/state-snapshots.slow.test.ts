@@ -14,9 +14,11 @@ import { MemberTable } from '../../membership/member-table.ts';
 import { Mvcc } from '../../mvcc/mvcc.ts';
 import { type Backend, type Changes, tables } from '../backend/backend.ts';
 import { BufferedStore } from '../backend/buffered-store.ts';
-import { LmdbBackend } from '../backend/lmdb.ts';
+import { LmdbBackend, loadLmdb } from '../backend/lmdb.ts';
 import { MemoryBackend } from '../backend/memory.ts';
 import type { SnapshotReader, SnapshotWriter } from '../contract.ts';
+
+await loadLmdb();
 
 let folder: string;
 beforeAll(() => {
