@@ -1,4 +1,6 @@
 // Runs the built packages under Node's permission model.
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { ScratchDir } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { run } from './package/program.ts';
@@ -38,4 +40,16 @@ describe.each([
       console.log('started');`;
     expect(await node(flags, program)).toBe('started\n');
   });
+});
+
+test.for([true, false])('a cache is saved (with the permission model: %s)', async (isRestricted) => {
+  using dir = new ScratchDir('permissions');
+  const cache = join(dir.path, 'flags.json');
+  const program = `
+    await using server = await require('@conclave/server').startServer();
+    await using client = await require('@conclave/sdk').connect({ endpoints: 'memory', transport: server.transport });
+    await using shop = await require('@conclave/recipes').flags(client, 'shop', { cache: ${JSON.stringify(cache)} });
+    await shop.import({ flags: { 'dark-mode': true } });`;
+  await node(isRestricted ? [...readOnly, `--allow-fs-write=${dir.path}`] : [], program);
+  expect(readFileSync(cache, 'utf8')).toContain('dark-mode');
 });

@@ -1,4 +1,16 @@
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs';
+import {
+  constants,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  rmSync,
+  statSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { VirtualRuntime } from '@conclave/testing';
@@ -73,4 +85,18 @@ test('removes its old temporary files, and keeps recent ones and other files', a
   state.save('state');
   await state.saved();
   expect(readdirSync(dir).sort()).toEqual(['other.json.0123abcd.tmp', 'state.json', 'state.json.89abcdef.tmp', 'state.json.mine.tmp']);
+});
+
+test.runIf(systemHas('linux'))('writes through to the disk before it renames the file', async () => {
+  const state = new LastGood(join(dir, 'state.json'), runtime);
+  let flags = 0;
+  function* parts(): Generator<string> {
+    const isUnfinished = (link: string): boolean => existsSync(link) && /state\.json\.\w+\.tmp$/.test(readlinkSync(link));
+    const fd = readdirSync('/proc/self/fd').find((one) => isUnfinished(`/proc/self/fd/${one}`));
+    flags = Number(`0o${/flags:\s*(\d+)/.exec(readFileSync(`/proc/self/fdinfo/${fd}`, 'utf8'))?.[1]}`);
+    yield 'state';
+  }
+  state.save(parts());
+  await state.saved();
+  expect(flags & constants.O_SYNC).toBe(constants.O_SYNC);
 });

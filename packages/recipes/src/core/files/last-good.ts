@@ -1,7 +1,6 @@
-import { fsync } from 'node:fs';
+import { constants } from 'node:fs';
 import { mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { basename, dirname } from 'node:path';
-import { promisify } from 'node:util';
 import type { Client, Namespace } from '@conclave/sdk';
 import { pause } from '@conclave/sdk/internal';
 import type { StoredKey } from '../key-store.ts';
@@ -20,6 +19,11 @@ const stepMs = 10;
 const stallsMax = 20;
 /** Age at which a temporary file counts as left behind by a process that ended while it saved. */
 const leftoverMs = 3_600_000;
+/**
+ * Creates a file whose writes are durable when they return, because `node --permission` forbids `fsync`. On Windows, Node lacks `O_SYNC`,
+ * but passes on libuv's `UV_FS_O_SYNC`, which means `FILE_FLAG_WRITE_THROUGH`.
+ */
+const createDurable = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | (constants.O_SYNC ?? 0x0800_0000);
 
 /** Time that the starts of each client have waited for the store in the present outage. Namespaces share their client's runtime. */
 const outages = new WeakMap<Namespace['runtime'], { waitedMs: number }>();
@@ -134,15 +138,13 @@ export class LastGood {
     await mkdir(dirname(this.path), { recursive: true });
     // Several writers may share the path. Threads and containers may also share a pid, and virtual runtimes their random numbers.
     const unfinished = `${this.path}.${crypto.randomUUID().slice(0, 8)}.tmp`;
-    const file = await open(unfinished, 'wx', 0o600);
+    const file = await open(unfinished, createDurable, 0o600);
     const write = async (): Promise<void> => {
       let isTimeDue = farFactor * this.#connectMs > nearWaitMs;
       for (const part of parts) {
         await file.writeFile(isTimeDue ? part.replace('{', `{"connectMs":${this.#connectMs},`) : part);
         isTimeDue = false;
       }
-      // The file handles of Yarn's Plug'n'Play have no `sync`.
-      await promisify(fsync)(file.fd);
     };
     try {
       await write().finally(() => file.close());
