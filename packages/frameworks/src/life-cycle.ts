@@ -1,6 +1,6 @@
 import { type RegisterOptions, type Registration, register } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
-import { sharedByCopies, sleep } from '@conclave/sdk/internal';
+import { numberOrType, sharedByCopies, sleep } from '@conclave/sdk/internal';
 import { addressOf, betterHost } from './address.ts';
 import { invalidArgument } from './errors.ts';
 import { healthFor } from './health-path.ts';
@@ -72,11 +72,13 @@ export class LifeCycle {
     const { drainMs = 1_000, shutdownTimeoutMs = 25_000, handleSignals = true } = options;
     const streamTimeoutMs = options.streamTimeoutMs ?? shutdownTimeoutMs;
     if (!(typeof shutdownTimeoutMs === 'number' && shutdownTimeoutMs > 0 && shutdownTimeoutMs <= dayMs))
-      throw invalidArgument(`shutdownTimeoutMs must be a number above 0, and at most a day, not ${String(shutdownTimeoutMs)}`);
+      throw invalidArgument(`shutdownTimeoutMs must be a number above 0, and at most a day, not ${numberOrType(shutdownTimeoutMs)}`);
     if (!(typeof drainMs === 'number' && drainMs >= 0 && drainMs < shutdownTimeoutMs))
-      throw invalidArgument(`drainMs must be 0 or more, and below shutdownTimeoutMs (${shutdownTimeoutMs}), not ${String(drainMs)}`);
+      throw invalidArgument(`drainMs must be 0 or more, and below shutdownTimeoutMs (${shutdownTimeoutMs}), not ${numberOrType(drainMs)}`);
     if (!(typeof streamTimeoutMs === 'number' && streamTimeoutMs >= 0 && streamTimeoutMs <= shutdownTimeoutMs))
-      throw invalidArgument(`streamTimeoutMs must be from 0 to shutdownTimeoutMs (${shutdownTimeoutMs}), not ${String(streamTimeoutMs)}`);
+      throw invalidArgument(
+        `streamTimeoutMs must be from 0 to shutdownTimeoutMs (${shutdownTimeoutMs}), not ${numberOrType(streamTimeoutMs)}`,
+      );
     if (typeof handleSignals !== 'boolean') throw invalidArgument(`handleSignals must be true or false, not ${String(handleSignals)}`);
     this.#client = client;
     this.#name = name;

@@ -14,6 +14,7 @@ export type { Authorship } from './core/journal/journal.ts';
 export type { ManualChange } from './core/journal/manual-changes.ts';
 export type { Problem } from './core/listings/listing.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
+export type { TimeLike } from './core/time-like.ts';
 export type { LeadHealthCheck, LeadHealthOptions } from './election/candidate-health.ts';
 export { type LeadBody, type LeadOptions, lead } from './election/lead.ts';
 export { type CampaignOptions, campaign, type Leadership, type TryCampaignOptions, tryCampaign } from './election/leadership.ts';

@@ -6,6 +6,7 @@ export type { BarrierState } from './barrier/membership.ts';
 export type { BarrierWaitOptions } from './barrier/waiting.ts';
 export type { BodyArguments, StartOptions } from './core/arguments.ts';
 export type { CallOptions } from './core/options.ts';
+export type { TimeLike } from './core/time-like.ts';
 export { type Counter, type CounterCallOptions, type CounterOptions, counter } from './counter/counter.ts';
 export { type Ids, type IdsOptions, ids } from './counter/ids.ts';
 export { type ReadWriteOptions, readLock, type WriteLock, type WriteLockBody, writeLock } from './lock/read-write.ts';

@@ -45,6 +45,7 @@ export type { NameFilter } from './core/listings/name-filter.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
 export type { CallOptions } from './core/options.ts';
 export type { Death, Loss } from './core/presence/deaths.ts';
+export type { TimeLike } from './core/time-like.ts';
 export type {
   FlagDifference,
   FlagImport,

@@ -1,4 +1,5 @@
 import type { Runtime } from '@conclave/wire';
+import { numberOrType } from '@conclave/wire';
 import { AuthClient } from './admin/auth-client.ts';
 import { ClusterClient } from './admin/cluster-client.ts';
 import { MaintenanceClient } from './admin/maintenance-client.ts';
@@ -285,7 +286,7 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
   async drain(options: DrainOptions = {}): Promise<void> {
     const { timeoutMs, signal } = drainOptions.check(options) ?? {};
     if (timeoutMs !== undefined && !(typeof timeoutMs === 'number' && timeoutMs > 0))
-      throw invalidArgument(`timeoutMs must be a number above 0, not ${String(timeoutMs)}`);
+      throw invalidArgument(`timeoutMs must be a number above 0, not ${numberOrType(timeoutMs)}`);
     await this.#core.work.shutDown({ deadlineMs: timeoutMs, signal }, (names, aborted) => {
       if (aborted !== undefined) throw cancelled('waiting for the client to drain', aborted, 'unknown');
       const more = names.length > namedMax ? ` and ${names.length - namedMax} more` : '';

@@ -7,11 +7,14 @@ export {
   metricHeader,
   metricSample,
   nearest,
+  numberOrType,
   Overdue,
   randomId,
   randomLeaseId,
   sharedByCopies,
   sleep,
+  tagOf,
+  typeOf,
   within,
 } from '@conclave/wire';
 export { decodeText, isLoopback, textEncodingOf, withoutPasswords } from '@conclave/wire/internal/text';

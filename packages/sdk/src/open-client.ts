@@ -1,4 +1,12 @@
-import { type GrpcImplementation, loggingRuntime, systemRuntime, type Timer, type Transport, timerMaxMs } from '@conclave/wire';
+import {
+  type GrpcImplementation,
+  loggingRuntime,
+  numberOrType,
+  systemRuntime,
+  type Timer,
+  type Transport,
+  timerMaxMs,
+} from '@conclave/wire';
 import type { TlsProblem } from '@conclave/wire/certificates';
 import type { GrpcTransportOptions, TlsOptions } from '@conclave/wire/grpc-client';
 import { assertObservers } from './call/observers.ts';
@@ -17,7 +25,7 @@ import { type Endpoints, parseEndpoints } from './discovery/parse-endpoints.ts';
 import { SrvDiscovery } from './discovery/srv-discovery.ts';
 import { ConclaveError, cancelled, invalidArgument } from './errors/conclave-error.ts';
 import { KeyPrefix } from './kv/key-range.ts';
-import { assertText, toBytes } from './kv/text.ts';
+import { assertAtLeast, assertText, toBytes } from './kv/text.ts';
 import { notIdentified } from './login/token.ts';
 import { Meter } from './metrics/meter.ts';
 import { waitUntil } from './timing/wait-until.ts';
@@ -48,7 +56,7 @@ export async function openClient(where: string | ConnectOptions | undefined, mor
     assertText(credentials.password, 'credentials.password');
   if (credentials !== undefined && 'token' in credentials && credentials.token === '') throw invalidArgument('credentials.token is empty');
   const sync = options.sync ?? undefined;
-  if (sync !== undefined && !(sync.intervalMs >= syncFloorMs)) throw invalidArgument(`sync.intervalMs must be at least ${syncFloorMs}`);
+  if (sync !== undefined) assertAtLeast('sync.intervalMs', sync.intervalMs, syncFloorMs);
   const keepalive = clampKeepalive(options.keepaliveMs, options.keepaliveTimeoutMs);
   assertObservers(options);
   if (options.runtime && typeof options.runtime.timer !== 'function')
@@ -58,9 +66,7 @@ export async function openClient(where: string | ConnectOptions | undefined, mor
   const runtime = loggingRuntime(options.runtime ?? withCountedTimers(systemRuntime()), options.log);
   const deadlineMs = options.deadlineMs ?? deadlineMsDefault;
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0))
-    throw invalidArgument(
-      `deadlineMs must be a number above 0, not ${typeof deadlineMs === 'number' ? deadlineMs : `a ${typeof deadlineMs}`}`,
-    );
+    throw invalidArgument(`deadlineMs must be a number above 0, not ${numberOrType(deadlineMs)}`);
   const startedAt = runtime.monotonic();
   const discovery = source instanceof SrvDiscovery ? source : undefined;
   const choice = source instanceof SrvDiscovery ? await source.lookUpWithin(runtime, deadlineMs, options.signal) : source;

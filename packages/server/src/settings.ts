@@ -1,5 +1,6 @@
 import { totalmem } from 'node:os';
 import type { GrpcImplementation } from '@conclave/wire';
+import { typeOf } from '@conclave/wire';
 import { tokenOptionsProblem } from './login/token-options.ts';
 import { maxBodyBytes } from './storage/wal/record.ts';
 import { cipherSuitesProblem } from './tls/cipher-suites.ts';
@@ -684,7 +685,7 @@ export function kindOf(value: unknown): string {
   if (value instanceof URL) return 'a URL';
   if (ArrayBuffer.isView(value)) return 'bytes';
   if (Array.isArray(value)) return 'an array';
-  return typeof value === 'object' ? 'an object' : `a ${typeof value}`;
+  return typeOf(value);
 }
 
 /** @throws TypeError unless the path is a string */

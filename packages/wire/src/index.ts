@@ -26,6 +26,7 @@ export { handedOut, KnownOptions } from './messages/known-options.ts';
 export { metricHeader, metricSample } from './messages/metric-text.ts';
 export { nearest } from './messages/nearest.ts';
 export { FailureStreak, Overdue, toleratedMs } from './messages/overdue.ts';
+export { numberOrType, tagOf, typeOf } from './messages/type-of.ts';
 export { warningLog } from './messages/warning-log.ts';
 export { type HostNames, hostNames } from './network/host-names.ts';
 export { tcpKeepalive } from './network/tcp-keepalive.ts';

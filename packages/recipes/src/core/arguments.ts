@@ -1,5 +1,5 @@
 import type { Namespace } from '@conclave/sdk';
-import { notGenerator, PolicyView } from '@conclave/sdk/internal';
+import { notGenerator, PolicyView, typeOf } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 import type { OptionTable } from './options.ts';
 
@@ -58,7 +58,9 @@ export function toRevision(given: RevisionLike, name: string, min: bigint = 1n):
     typeof revision === 'string' ? /^\d{1,18}$/.test(revision) : typeof revision === 'bigint' || Number.isSafeInteger(revision);
   if (isInteger && BigInt(revision) >= min) return BigInt(revision);
   const shown =
-    given !== null && typeof given === 'object' && revision === undefined ? 'an object without a revision' : String(revision ?? given);
+    given !== null && typeof given === 'object' && revision === undefined
+      ? `${typeOf(given)} without a revision`
+      : String(revision ?? given);
   throw invalidArgument(`${name} must be a revision, as returned by a change or a list, not ${shown}`);
 }
 

@@ -1,5 +1,5 @@
 import type { RequestOptions } from '@conclave/sdk';
-import { KnownOptions } from '@conclave/sdk/internal';
+import { KnownOptions, typeOf } from '@conclave/sdk/internal';
 import { invalidArgument } from './errors.ts';
 
 /** Describes the values that an option or an argument may have. */
@@ -113,11 +113,12 @@ function describeList(list: readonly unknown[], accepts: Rule['accepts']): strin
 /** Longer strings are not quoted in errors. */
 const quotedLengthMax = 40;
 
-function describe(value: unknown): string {
+/** Describes a refused value: a short one as it is, and an object by its type. */
+export function describe(value: unknown): string {
   if (typeof value === 'string') return value.length <= quotedLengthMax ? JSON.stringify(value) : `a string of ${value.length} characters`;
   if (typeof value === 'bigint') return `${value}n`;
   if (typeof value === 'function') return 'a function';
-  if (typeof value === 'object' && value !== null) return Array.isArray(value) ? 'an array' : 'an object';
+  if (typeof value === 'object' && value !== null) return Array.isArray(value) ? 'an array' : typeOf(value);
   return String(value);
 }
 

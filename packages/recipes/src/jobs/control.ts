@@ -7,17 +7,18 @@ import { authorshipIn, authorshipRules } from '../core/journal/journal.ts';
 import { recordedUndo } from '../core/journal/recorded-change.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
 import { type ChangeOptions, changeTable, OperationTable } from '../core/operator.ts';
-import { anything, type CallOptions, requestOf } from '../core/options.ts';
+import { anything, type CallOptions, describe, requestOf } from '../core/options.ts';
+import { aTime, epochMsOf, type TimeLike } from '../core/time-like.ts';
 import { controlRoot, type JobKeys, keysOf, nameIn } from './layout.ts';
 import { isoOf } from './run.ts';
 import type { Command } from './runner.ts';
 
 export interface RunOptions extends ChangeOptions {
   /**
-   * Time that the body receives, such as that of last night's run: a date, or text such as `2030-01-31T03:00:00Z`. Default: the
+   * Time that the body receives, such as that of last night's run: a {@link TimeLike}, or text such as `2030-01-31T03:00:00Z`. Default: the
    * time of the request.
    */
-  readonly dueAt?: Date | string | undefined;
+  readonly dueAt?: TimeLike | string | undefined;
 }
 
 const runTable = new OperationTable<RunOptions>('run', { ...authorshipRules, dueAt: anything });
@@ -37,16 +38,14 @@ export function commandOf(
   return { command: action === 'run' ? { action, ...authorship, dueAt: dueAtOf(options.dueAt) } : { action, ...authorship }, request };
 }
 
-function dueAtOf(given: Date | string | undefined): string | null {
+function dueAtOf(given: TimeLike | string | undefined): string | null {
   if (given === undefined) return null;
   // Text without an offset would depend on the time zone of the machine, and `Date` turns the 30th of February into a day of March.
   const day = typeof given === 'string' ? /^(\d{4}-\d\d-\d\d)T[\d:.]+(?:Z|[+-]\d\d:\d\d)$/.exec(given)?.[1] : undefined;
-  const isTime = day === undefined ? types.isDate(given) : new Date(day).toJSON()?.startsWith(day);
-  const dueAt = isTime ? new Date(given).toJSON() : null;
+  const isText = day !== undefined && new Date(day).toJSON()?.startsWith(day);
+  const dueAt = new Date(isText ? (given as string) : epochMsOf(given)).toJSON();
   if (dueAt === null)
-    throw invalidArgument(
-      `dueAt must be a Date, or text with an offset such as 2030-01-31T03:00:00Z, not ${typeof given?.toString === 'function' ? String(given) : typeof given}`,
-    );
+    throw invalidArgument(`dueAt must be ${aTime.expected}, or text with an offset such as 2030-01-31T03:00:00Z, not ${describe(given)}`);
   return dueAt;
 }
 

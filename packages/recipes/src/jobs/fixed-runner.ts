@@ -1,4 +1,5 @@
 import type { LiveValue } from '@conclave/sdk/internal';
+import { epochMsOf } from '../core/time-like.ts';
 import { underFixedLock } from '../lock/lock.ts';
 import type { LocalJob } from './local-job.ts';
 import { isoOf, type JobRun } from './run.ts';
@@ -24,7 +25,7 @@ export class FixedRunner implements Runner {
   }
 
   async start(): Promise<void> {
-    for (const time of this.#job.settings.fixed ?? []) await this.#enqueue({ dueAt: time.toISOString(), request: null });
+    for (const time of this.#job.settings.fixed ?? []) await this.#enqueue({ dueAt: isoOf(epochMsOf(time)), request: null });
   }
 
   stopped(): Promise<void> {

@@ -1,6 +1,6 @@
-import { types } from 'node:util';
 import { invalidArgument } from '../core/errors.ts';
 import { assertValue, OptionTable, required, rule, wholeNumber } from '../core/options.ts';
+import { aTime, epochMsOf, type TimeLike } from '../core/time-like.ts';
 
 /**
  * Times at a fixed distance, in place of a cron pattern. They are the multiples of the interval since 1970-01-01T00:00:00Z, so all
@@ -34,7 +34,7 @@ const units = [
 ] as const;
 
 const aPattern = rule(
-  'a cron pattern such as "0 3 * * *", a valid Date, or an interval such as { intervalMs: 60_000 }',
+  `a cron pattern such as "0 3 * * *", ${aTime.expected}, or an interval such as { intervalMs: 60_000 }`,
   (value) => typeof value === 'string',
 );
 /** The shortest interval is a second, as for cron patterns. The waits in `JobAffinity` assume that. */
@@ -42,14 +42,14 @@ const anInterval = wholeNumber(1_000, 366 * dayMs);
 const intervalOptions = new OptionTable<ScheduleInterval>('the interval of a schedule', { intervalMs: required(anInterval) });
 
 /** Checks the argument of `schedule`. The timetable checks the text of a pattern. @throws ConclaveError `invalid-argument` */
-export function toPattern(given: string | Date | ScheduleInterval, timezone: string): Pattern {
+export function toPattern(given: string | TimeLike | ScheduleInterval, timezone: string): Pattern {
   if (typeof given === 'object' && given !== null && 'intervalMs' in given) {
     const { intervalMs } = intervalOptions.check(given);
     if (timezone !== 'UTC')
       throw invalidArgument('an interval counts from 1970 in UTC: remove the option "timezone", or use a cron pattern for local times');
     return intervalOf(intervalMs);
   }
-  const pattern = types.isDate(given) ? (given.toJSON() ?? given) : given;
+  const pattern = new Date(epochMsOf(given)).toJSON() ?? given;
   assertValue('the pattern of a schedule', pattern, aPattern);
   return { pattern, timezone };
 }

@@ -1,6 +1,7 @@
 import { invalidArgument } from '../core/errors.ts';
 import { OptionTable, oneOf, rule, shared } from '../core/options.ts';
 import { type RetryRule, retryRuleOf, retryRules } from '../core/retry-rule.ts';
+import { aTime, type TimeLike } from '../core/time-like.ts';
 import type { Lock, LockOptions } from '../lock/lock.ts';
 
 export interface ScheduleOptions extends Pick<LockOptions, 'ttlSeconds'> {
@@ -39,7 +40,7 @@ export interface ScheduleOptions extends Pick<LockOptions, 'ttlSeconds'> {
    * Scheduled times for tests. The body runs for each of them immediately, one after the other, and is retried without a delay.
    * The store is then not used, and the client may be `undefined`. Default: none.
    */
-  readonly fixed?: readonly Date[] | undefined;
+  readonly fixed?: readonly TimeLike[] | undefined;
   /** Ends the schedule in this process when aborted, as {@link Schedule.close} does. */
   readonly signal?: AbortSignal | undefined;
   /** Returns without waiting for the store. A missing permission then is a warning instead of an error. Default: false. */
@@ -71,7 +72,7 @@ const scheduleOptions = new OptionTable<ScheduleOptions>('schedule', {
   missed: oneOf('skip', 'last', 'all'),
   overlap: oneOf('wait', 'skip'),
   ...retryRules,
-  fixed: rule('a list of dates', (value) => Array.isArray(value) && value.every((time) => Number.isFinite(time?.getTime?.()))),
+  fixed: rule(`a list of dates, each ${aTime.expected}`, (value) => Array.isArray(value) && value.every(aTime.accepts)),
   signal: shared.signal,
   lazy: shared.lazy,
   ttlSeconds: shared.ttlSeconds,

@@ -7,6 +7,7 @@ import { Lifetime } from '../core/lifetime.ts';
 import { offlineClient } from '../core/offline.ts';
 import type { Changed, ChangeOptions } from '../core/operator.ts';
 import { anything, OptionTable, rule } from '../core/options.ts';
+import type { TimeLike } from '../core/time-like.ts';
 import { fullName } from '../waitlist/nesting.ts';
 import { commandOf, type RunOptions } from './control.ts';
 import { FixedRunner } from './fixed-runner.ts';
@@ -51,7 +52,7 @@ function isEvent(given: ScheduleCloseOptions | undefined): boolean {
  * body throws, the error is recorded, and the body runs again only with `retries`. Runs do not overlap.
  *
  * @param pattern - minute, hour, day of month, month, day of week; with six fields, the first one is seconds, and a seventh is the
- * year. Or one time, as a `Date` or as text such as `2030-01-31T03:00:00`. Or a {@link ScheduleInterval}
+ * year. Or one time, as a {@link TimeLike} or as text such as `2030-01-31T03:00:00`. Or a {@link ScheduleInterval}
  * @throws ConclaveError `invalid-argument` for an invalid or ambiguous pattern, an invalid interval or time zone, or a name that
  * is open in this client; `permission-denied`, and other errors that a retry cannot fix. Starts also if the store is down or full
  * @example
@@ -66,21 +67,21 @@ function isEvent(given: ScheduleCloseOptions | undefined): boolean {
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string | Date | ScheduleInterval,
+  pattern: string | TimeLike | ScheduleInterval,
   options: ScheduleOptions | undefined,
   body: ScheduleBody,
 ): Promise<Schedule>;
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string | Date | ScheduleInterval,
+  pattern: string | TimeLike | ScheduleInterval,
   body: ScheduleBody,
   options?: ScheduleOptions,
 ): Promise<Schedule>;
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string | Date | ScheduleInterval,
+  pattern: string | TimeLike | ScheduleInterval,
   ...rest: readonly (ScheduleOptions | ScheduleBody | undefined)[]
 ): Promise<Schedule> {
   const [body, options] = typeof rest[0] === 'function' ? rest : [rest[1], rest[0]];
@@ -94,7 +95,7 @@ async function open(
     pattern: givenPattern,
     body,
     options,
-  }: { name: string; pattern: string | Date | ScheduleInterval; body: unknown; options: ScheduleOptions },
+  }: { name: string; pattern: string | TimeLike | ScheduleInterval; body: unknown; options: ScheduleOptions },
 ): Promise<Schedule> {
   if (typeof body !== 'function') throw invalidArgument('schedule needs a function to run, after the pattern');
   const settings = settingsOf(options);

@@ -1,4 +1,3 @@
-import { types } from 'node:util';
 import { ConclaveError, type JsonValue, type Namespace } from '@conclave/sdk';
 import { notGenerator, randomId, withCaller } from '@conclave/sdk/internal';
 import { assertClient, hasLoneSurrogate, toName } from '../core/arguments.ts';
@@ -19,6 +18,7 @@ import {
   wholeNumber,
 } from '../core/options.ts';
 import { retryRuleOf, retryRules } from '../core/retry-rule.ts';
+import { aTime, epochMsOf } from '../core/time-like.ts';
 import { Consumer, type ConsumerSettings } from './consumer.ts';
 import { FixedStore } from './fixed-store.ts';
 import { type ItemStore, SharedStore } from './item-store.ts';
@@ -44,7 +44,7 @@ const queueOptions = new OptionTable<WorkQueueOptions>('queue', { maxItems: whol
 const addOptions = new OptionTable<QueueAddOptions>('add', {
   priority: wholeNumber(0, 9),
   delayMs: rule('a number of milliseconds from 0', (value) => typeof value === 'number' && value >= 0),
-  at: notNull(rule('a valid Date', (value) => types.isDate(value) && !Number.isNaN(value.getTime()))),
+  at: notNull(aTime),
   id: anId,
   replace: aBoolean,
   ...callRules,
@@ -125,7 +125,14 @@ class OpenQueue<T> implements WorkQueue<T> {
     if (replace && options.id === undefined) throw invalidArgument('replace needs the option id, which names the item to replace');
     const nowMs = this.#client.runtime.wall();
     const entry = { id, priority, addedAt: new Date(nowMs).toJSON(), attempts: 0, error: null, failedAt: null };
-    const addition = { entry, text: this.#textOf(value), delayMs: delayOf(options, nowMs), dueMs: options.at?.getTime(), replace, unique };
+    const addition = {
+      entry,
+      text: this.#textOf(value),
+      delayMs: delayOf(options, nowMs),
+      dueMs: options.at && epochMsOf(options.at),
+      replace,
+      unique,
+    };
     try {
       const state = await this.#store.add(addition, requestOf(options));
       return state === undefined ? { id, isNew: true } : { id, isNew: false, state };
@@ -178,7 +185,7 @@ class OpenQueue<T> implements WorkQueue<T> {
 
 function delayOf({ delayMs, at }: QueueAddOptions, nowMs: number): number {
   if (at !== undefined && delayMs !== undefined) throw invalidArgument('add takes either at or delayMs: leave one of them out');
-  const delay = at === undefined ? (delayMs ?? 0) : Math.max(0, at.getTime() - nowMs);
+  const delay = at === undefined ? (delayMs ?? 0) : Math.max(0, epochMsOf(at) - nowMs);
   if (nowMs + delay < dueMsLimit) return delay;
   throw invalidArgument(`an item must be due before the year 10000: check the unit of ${at === undefined ? 'delayMs' : 'the time in at'}`);
 }

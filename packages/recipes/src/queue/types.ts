@@ -1,6 +1,7 @@
 import type { Comparison, Feed } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import type { CallOptions } from '../core/options.ts';
+import type { TimeLike } from '../core/time-like.ts';
 
 export interface WorkQueueOptions {
   /** Maximum number of items, including running ones and dead letters. Beyond it, `add` rejects. From 1 to 1,000,000. Default: 10,000. */
@@ -15,7 +16,7 @@ export interface QueueAddOptions extends CallOptions {
   /** Time before the item is handed out, in milliseconds. Default: 0. */
   readonly delayMs?: number | undefined;
   /** Time at which the item is handed out, before the year 10000, in place of `delayMs`. A time that has passed means now. */
-  readonly at?: Date | undefined;
+  readonly at?: TimeLike | undefined;
   /** Id of up to 200 characters. While the queue has an item with this id, nothing is added, except with `replace`. Default: a random id. */
   readonly id?: string | undefined;
   /**

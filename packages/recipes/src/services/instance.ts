@@ -1,5 +1,5 @@
 import type { JsonValue } from '@conclave/sdk';
-import { nearest } from '@conclave/sdk/internal';
+import { nearest, typeOf } from '@conclave/sdk/internal';
 import { invalidArgument } from '../core/errors.ts';
 import { anything, type Rules } from '../core/options.ts';
 
@@ -136,5 +136,5 @@ function shown(value: unknown): string {
   // Quoted, to distinguish text from numbers.
   if (typeof value === 'string') return JSON.stringify(value);
   if (typeof value === 'number' || typeof value === 'boolean' || value === null) return `${value}`;
-  return typeof value === 'object' ? 'an object' : `a ${typeof value}`;
+  return typeOf(value);
 }

@@ -1,4 +1,4 @@
-import { type Call, Overdue, type Runtime, type Transport, timerMaxMs } from '@conclave/wire';
+import { type Call, Overdue, type Runtime, type Transport, timerMaxMs, typeOf } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
 import { HedgeBudget } from '../call/hedge-budget.ts';
 import { callMember, type OnMemberResponse } from '../call/member-call.ts';
@@ -142,7 +142,7 @@ export class Engine implements CallHost {
 
   deadlineOf(deadlineMs: number | undefined = this.deadlineMs): number {
     // A string, as from an environment variable, would be appended to the time.
-    if (typeof deadlineMs !== 'number') throw invalidArgument(`deadlineMs must be a number, not a ${typeof deadlineMs}`);
+    if (typeof deadlineMs !== 'number') throw invalidArgument(`deadlineMs must be a number, not ${typeOf(deadlineMs)}`);
     if (deadlineMs > timerMaxMs) return Number.POSITIVE_INFINITY;
     if (!(deadlineMs >= 0)) throw invalidArgument(`deadlineMs must not be ${deadlineMs}`);
     return this.runtime.monotonic() + deadlineMs;

@@ -1,4 +1,6 @@
 import type { Connection, ConnectionState, Runtime, Timer } from '@conclave/wire';
+import { typeOf } from '@conclave/wire';
+import { invalidArgument } from '../errors/conclave-error.ts';
 import { silentMs } from './adaptive-timeout.ts';
 
 /** Time between two ticks while a call waits for its response. */
@@ -30,6 +32,8 @@ export interface KeepaliveSettings {
 
 /** Applies the defaults and minimums. Servers disconnect clients that ping too often, and very short timeouts are useless. */
 export function clampKeepalive(keepaliveMs = 10_000, keepaliveTimeoutMs = 2_000): KeepaliveSettings {
+  for (const [name, ms] of Object.entries({ keepaliveMs, keepaliveTimeoutMs }))
+    if (Object(ms) === ms) throw invalidArgument(`${name} must be a number, not ${typeOf(ms)}`);
   return { keepaliveMs: Math.max(pingFloorMs, keepaliveMs), keepaliveTimeoutMs: Math.max(100, keepaliveTimeoutMs) };
 }
 

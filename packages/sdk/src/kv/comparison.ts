@@ -1,8 +1,9 @@
 import { type Compare, Compare_CompareTarget as CompareTarget, type Init, Compare_CompareResult as Result } from '@conclave/protocol';
+import { typeOf } from '@conclave/wire';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { type KeyPrefix, type Target, wholeStore } from './key-range.ts';
 import { type HeldLease, toLeaseId } from './operation.ts';
-import { type Integer, toCounter, toValueBytes, typeOf, type Value } from './text.ts';
+import { type Integer, toCounter, toValueBytes, type Value } from './text.ts';
 
 /**
  * Condition of a transaction. Created by {@link key}; locks and leaderships provide one as their `guard`. A condition on a range

@@ -1,5 +1,6 @@
 // Writes of keys that expire. Nothing renews their leases.
 
+import { typeOf } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
@@ -24,7 +25,7 @@ import {
   type WriteOptions,
 } from './operation.ts';
 import type { PutResult } from './result.ts';
-import { assertTtl, copyOfBytes, type Key, toBytes, toValueBytes, typeOf, type Value } from './text.ts';
+import { assertTtl, copyOfBytes, type Key, toBytes, toValueBytes, type Value } from './text.ts';
 
 /** Options of {@link putIfAbsent}. */
 export interface PutIfAbsentOptions extends ExpiryOptions, Pick<PutOptions, 'lease'>, RequestOptions {}

@@ -1,6 +1,7 @@
 import { prefixEnd } from '@conclave/protocol';
+import { typeOf } from '@conclave/wire';
 import { invalidArgument } from '../errors/conclave-error.ts';
-import { concatBytes, isBytes, type Key, noBytes, toBytes, typeOf } from './text.ts';
+import { concatBytes, isBytes, type Key, noBytes, toBytes } from './text.ts';
 
 /**
  * Range of keys, from `start` up to but not including `end`. Created by {@link prefix}, {@link range}, {@link fromKey} and {@link

@@ -1,4 +1,5 @@
 import { type Init, KV, type RequestOp, type ResponseOp } from '@conclave/protocol';
+import { typeOf } from '@conclave/wire';
 import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
@@ -28,7 +29,7 @@ import {
   toListResult,
   toPutResult,
 } from './result.ts';
-import { type Integer, isBytes, type Key, toCounter, typeOf, type Value } from './text.ts';
+import { type Integer, isBytes, type Key, toCounter, type Value } from './text.ts';
 import { sendOnce, type TxnSource } from './txn.ts';
 import { failAsMismatch } from './txn-result.ts';
 

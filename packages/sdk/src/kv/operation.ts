@@ -6,11 +6,12 @@ import {
   RangeRequest_SortOrder as SortOrder,
   RangeRequest_SortTarget as SortTarget,
 } from '@conclave/protocol';
+import { typeOf } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { KnownOptions } from '../known-options.ts';
 import type { KeyPrefix, Target } from './key-range.ts';
-import { type Integer, type Key, noBytes, toCounter, toId, toValueBytes, typeOf, type Value } from './text.ts';
+import { type Integer, type Key, noBytes, toCounter, toId, toValueBytes, type Value } from './text.ts';
 
 /** Lease that a key can be attached to. */
 export interface HeldLease {

@@ -1,3 +1,4 @@
+import { typeOf } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
@@ -9,7 +10,7 @@ import { assertGuards, type Comparison } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { type Found, StmAttempt } from './stm-attempt.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
-import { toCounter, typeOf } from './text.ts';
+import { toCounter } from './text.ts';
 import type { TxnSource } from './txn.ts';
 
 export const stmOptions: KnownOptions<StmOptions> = new KnownOptions('stm', {

@@ -1,4 +1,5 @@
 import { types } from 'node:util';
+import { numberOrType, typeOf } from '@conclave/wire';
 import { type ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
 
 /**
@@ -56,12 +57,15 @@ export function assertText(given: unknown, what: string): asserts given is strin
   if (typeof given !== 'string') throw invalidArgument(`${what} must be text, not ${typeOf(given)}`);
 }
 
+/** Checks a duration. Tests for an object first, because comparing a Temporal value throws a TypeError. */
+export function assertAtLeast(name: string, value: number, min: number): void {
+  if (Object(value) === value || !(value >= min)) throw invalidArgument(`${name} must be ${min} or more, not ${numberOrType(value)}`);
+}
+
 /** Checks the TTL of a lease or a marker. */
 export function assertTtl(ttlSeconds: number): void {
   if (Number.isSafeInteger(ttlSeconds) && ttlSeconds >= 1) return;
-  throw invalidArgument(
-    `ttlSeconds must be an integer of 1 or more, not ${typeof ttlSeconds === 'number' ? ttlSeconds : typeOf(ttlSeconds)}`,
-  );
+  throw invalidArgument(`ttlSeconds must be an integer of 1 or more, not ${numberOrType(ttlSeconds)}`);
 }
 
 /** Returns the error for a value that is neither text nor bytes. Contains only its type: values do not belong in logs. */
@@ -72,13 +76,6 @@ export function notBytes(given: unknown, what: string): ConclaveError<'invalid-a
 function numberToBytes(given: unknown, what: string): Uint8Array {
   if (typeof given === 'bigint' || (typeof given === 'number' && Number.isFinite(given))) return Buffer.from(String(given), 'utf8');
   throw notBytes(given, what);
-}
-
-/** Describes the type of a value: `undefined`, `a boolean`, `a Date`. */
-export function typeOf(given: unknown): string {
-  if (given === undefined || given === null || Number.isNaN(given)) return String(given);
-  const name = typeof given === 'object' ? (given.constructor?.name ?? 'object') : typeof given;
-  return `${/^[aeio]/i.test(name) ? 'an' : 'a'} ${name === 'Object' ? 'object' : name}`;
 }
 
 function remedyFor(given: unknown): string {

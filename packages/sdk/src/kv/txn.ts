@@ -1,5 +1,5 @@
 import { type Init, KV, type RequestOp, type TxnRequest, type TxnResponse } from '@conclave/protocol';
-import { randomId, recogniseCopies } from '@conclave/wire';
+import { randomId, recogniseCopies, typeOf } from '@conclave/wire';
 import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
@@ -11,7 +11,7 @@ import type { KeyPrefix } from './key-range.ts';
 import { OnceMarker } from './once-marker.ts';
 import { refuseOnce, toDeleteRequest, toGetRequest, toListRequest, toPutRequest } from './operation.ts';
 import { headerOf } from './result.ts';
-import { assertTtl, copyOf, type Key, toBytes, typeOf } from './text.ts';
+import { assertTtl, copyOf, type Key, toBytes } from './text.ts';
 import { type AnyTxnResult, type Operation, type TxnOperation, type TxnResult, toTxnResult } from './txn-result.ts';
 
 export const commitOptions: KnownOptions<RequestOptions> = new KnownOptions('commit', { deadlineMs: true, signal: true }, [

@@ -1,6 +1,6 @@
 import { getEventListeners } from 'node:events';
 import { Lease as LeaseService } from '@conclave/protocol';
-import { type Runtime, randomLeaseId } from '@conclave/wire';
+import { type Runtime, randomLeaseId, typeOf } from '@conclave/wire';
 import { type CopyOptions, type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
@@ -9,7 +9,7 @@ import { settledLater } from '../errors/settled-later.ts';
 import { withJsonForm } from '../json-form.ts';
 import { KnownOptions, requestOptions } from '../known-options.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
-import { assertTtl, type Integer, toId, toText, typeOf } from '../kv/text.ts';
+import { assertTtl, type Integer, toId, toText } from '../kv/text.ts';
 import { onAbort } from '../timing/abort.ts';
 import { Gate } from '../timing/gate.ts';
 import { waitUntil } from '../timing/wait-until.ts';

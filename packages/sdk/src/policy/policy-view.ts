@@ -1,5 +1,5 @@
 import { AsyncResource } from 'node:async_hooks';
-import { recogniseCopies } from '@conclave/wire';
+import { recogniseCopies, typeOf } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { cancelled, invalidArgument } from '../errors/conclave-error.ts';
 import type { KnownOptions } from '../known-options.ts';
@@ -21,7 +21,7 @@ import {
 import type { DeleteResult, ListResult, PutResult } from '../kv/result.ts';
 import { type StmOptions, stmOptions } from '../kv/stm.ts';
 import type { StmTransaction } from '../kv/stm-transaction.ts';
-import { copyOf, copyOfBytes, type Key, typeOf, type Value } from '../kv/text.ts';
+import { copyOf, copyOfBytes, type Key, type Value } from '../kv/text.ts';
 import { commitOptions, type Txn } from '../kv/txn.ts';
 import type { Namespace } from '../namespace.ts';
 import { type BodyResult, resultOf, type TypedBody } from '../rx/body.ts';

@@ -2,6 +2,7 @@ import { KeyRange } from '@conclave/protocol';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, cancelled, invalidArgument } from '../errors/conclave-error.ts';
 import type { KeyPrefix, Target, WireRange } from '../kv/key-range.ts';
+import { assertAtLeast } from '../kv/text.ts';
 import { waitUntil } from '../timing/wait-until.ts';
 import { View, type ViewInit } from './view.ts';
 import { assertIndexes, type ViewOptions } from './view-options.ts';
@@ -30,7 +31,7 @@ export class ViewHub {
     const { signal, deadlineMs, staleAfterMs = staleAfterMsDefault } = options;
     const indexes = options.indexes ?? {};
     assertIndexes(indexes);
-    if (!(staleAfterMs >= staleAfterMsMin)) throw invalidArgument(`staleAfterMs must be ${staleAfterMsMin} or more, not ${staleAfterMs}`);
+    assertAtLeast('staleAfterMs', staleAfterMs, staleAfterMsMin);
     const ranges = toRanges(prefix, targets);
     const deadline = this.#engine.deadlineOf(deadlineMs);
     if (this.#engine.isClosed) throw this.#engine.closedError();

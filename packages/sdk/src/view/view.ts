@@ -7,7 +7,7 @@ import type { KeyPrefix, WireRange } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import type { PinnedList } from '../kv/pinned-list.ts';
 import { readRevision } from '../kv/read-range.ts';
-import { type Key, noBytes, toCounter } from '../kv/text.ts';
+import { assertAtLeast, type Key, noBytes, toCounter } from '../kv/text.ts';
 import type { Feed, FeedSink, FeedSource } from '../rx/feed.ts';
 import { liveState } from '../rx/live-value.ts';
 import type { Slices } from '../timing/slices.ts';
@@ -282,7 +282,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
 
   /** Reads the current revision of the store and waits until the view has reached it. */
   async #freshen(maxStaleMs: number, deadline: number, signal: AbortSignal | undefined): Promise<void> {
-    if (!(maxStaleMs >= 0)) throw invalidArgument(`maxStaleMs must not be ${maxStaleMs}`);
+    assertAtLeast('maxStaleMs', maxStaleMs, 0);
     const { engine, ranges } = this.#init;
     const askedAt = engine.runtime.boot();
     if (askedAt - this.#freshAt < maxStaleMs) return;

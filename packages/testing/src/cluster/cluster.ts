@@ -1,6 +1,6 @@
 import { preload } from '@conclave/sdk';
 import { defaultSettings } from '@conclave/server';
-import { KnownOptions } from '@conclave/wire';
+import { KnownOptions, numberOrType } from '@conclave/wire';
 import type { ClusterOptions } from './cluster-options.ts';
 import { TestCluster } from './test-cluster.ts';
 
@@ -39,7 +39,7 @@ export async function cluster(options: ClusterOptions = {}): Promise<TestCluster
   if (!Number.isInteger(seed)) throw new TypeError(`seed must be an integer, not ${seed}`);
   const [least, most] = Array.isArray(delayMs) ? (delayMs as readonly [number, number]) : [Number.NaN, Number.NaN];
   if (!(least >= 0 && most >= least && most < Number.POSITIVE_INFINITY))
-    throw new TypeError(`delayMs must be [least, most], not ${String(delayMs)}`);
+    throw new TypeError(`delayMs must be [least, most], not ${Array.isArray(delayMs) ? delayMs.map(numberOrType) : numberOrType(delayMs)}`);
   // Virtual time does not wait for file reads.
   await preload();
   const built = new TestCluster({ ...options, size, seed, delayMs });

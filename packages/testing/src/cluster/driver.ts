@@ -1,4 +1,4 @@
-import { KnownOptions, sleep, systemRuntime, type Timer } from '@conclave/wire';
+import { KnownOptions, numberOrType, sleep, systemRuntime, type Timer } from '@conclave/wire';
 import type { VirtualRuntime } from '../virtual-runtime.ts';
 
 const runOptions = new KnownOptions<RunOptions>('a run of a test cluster', { deadlineMs: true });
@@ -49,7 +49,8 @@ export class Driver {
 
   async drive<T>(start: () => T | Promise<T>, options: RunOptions = {}): Promise<T> {
     const { deadlineMs = deadlineMsDefault } = runOptions.check(options);
-    if (!(deadlineMs > 0)) throw new TypeError(`deadlineMs must be above 0, not ${deadlineMs}`);
+    if (typeof deadlineMs === 'object' || !(deadlineMs > 0))
+      throw new TypeError(`deadlineMs must be above 0, not ${numberOrType(deadlineMs)}`);
     this.#hint?.cancel();
     this.#hint = undefined;
     if (this.#failure !== undefined) throw this.#failure.error;

@@ -1,4 +1,3 @@
-import { isDate } from 'node:util/types';
 import {
   ConclaveError,
   type Feed,
@@ -18,7 +17,8 @@ import type { ProcessInfo } from '../identity.ts';
 import { parseJson } from '../json-text.ts';
 import { etcdStore, type Snapshot, type Writes } from '../key-store.ts';
 import { type Listing, liveListing, type Problem, readableParts, watchParts } from '../listings/listing.ts';
-import { anything, assertValue, type Rules, wholeNumber } from '../options.ts';
+import { anything, assertValue, describe, type Rules, wholeNumber } from '../options.ts';
+import { aTime, epochMsOf, type TimeLike } from '../time-like.ts';
 import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
 import { replayHistory } from './replay.ts';
 
@@ -74,10 +74,10 @@ export interface ChangeList extends Listing {
 
 export interface HistoryOptions {
   /**
-   * Earliest time, as a date, or as text such as `2030-01-31T03:00:00Z`. A change without a time is left out only if a recorded
+   * Earliest time, as a {@link TimeLike}, or as text such as `2030-01-31T03:00:00Z`. A change without a time is left out only if a recorded
    * change shows that it is older. Default: none.
    */
-  readonly since?: Date | string | undefined;
+  readonly since?: TimeLike | string | undefined;
   /** Lists only changes before this revision, to continue a list. Default: none. */
   readonly before?: RevisionLike | undefined;
   /** Maximum number of changes, from 1 to 10,000. Default: 100. */
@@ -371,8 +371,9 @@ export function undoWrites({ keys }: Snapshot, { revision, edits, checkedAt }: U
 function boundsOf({ since, before, limit = 100 }: HistoryOptions): { sinceMs: number; before: bigint | undefined; limit: number } {
   assertValue('limit', limit, wholeNumber(1, limitMax));
   const isText = typeof since === 'string' && /^\d{4}-\d\d-\d\d/.test(since);
-  const sinceMs = since === undefined ? Number.NEGATIVE_INFINITY : isText || isDate(since) ? new Date(since).getTime() : Number.NaN;
-  if (Number.isNaN(sinceMs)) throw invalidArgument(`since must be a Date, or text such as 2030-01-31T03:00:00Z, not ${String(since)}`);
+  const sinceMs = since === undefined ? Number.NEGATIVE_INFINITY : isText ? Date.parse(since) : epochMsOf(since);
+  if (Number.isNaN(sinceMs))
+    throw invalidArgument(`since must be ${aTime.expected}, or text such as 2030-01-31T03:00:00Z, not ${describe(since)}`);
   return { sinceMs, before: before === undefined ? undefined : toRevision(before, 'before'), limit };
 }
 

@@ -261,7 +261,7 @@ test('refuses bad options with their cure, and fails when the store is down', as
   await using c = await cluster({ size: 1 });
   const client = await c.client();
   const ops = operations(client);
-  await expect(ops.changes.list({ since: '10m' })).rejects.toThrow('since must be a Date');
+  await expect(ops.changes.list({ since: '10m' })).rejects.toThrow('since must be a valid Date');
   await expect(ops.changes.list({ limit: 0 })).rejects.toThrow('limit must be a whole number');
   await expect(ops.changes.list({ kind: 'flags' as never })).rejects.toThrow('kind must be one of');
   await expect(ops.flags.kill('shop', 'a', { reason: 'x'.repeat(2_001) })).rejects.toThrow('at most 2000 characters');
