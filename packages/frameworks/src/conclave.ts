@@ -55,7 +55,8 @@ const scheduleOptions = new KnownOptions<ScheduleOptions>('schedule', {
   lazy: true,
   ttlSeconds: true,
 });
-const leadOptions = new KnownOptions<Omit<LeadOptions, 'signal' | 'fixed'>>('lead', {
+const queueOptions = new KnownOptions<WorkQueueOptions>('queue', { maxItems: true, fixed: true });
+export const leadOptions: KnownOptions<Omit<LeadOptions, 'signal' | 'fixed'>> = new KnownOptions('lead', {
   ttlSeconds: true,
   value: true,
   health: true,
@@ -193,7 +194,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
   async queue<T = JsonValue>(name: string, options: WorkQueueOptions = {}): Promise<WorkQueue<T>> {
     const { client } = this.#parts;
     const kit = await inRealTime(client, import('@conclave/recipes/kit'));
-    return await kit.queue<T>(client, name, client === undefined ? { ...options, fixed: true } : options);
+    return await kit.queue<T>(client, name, client === undefined ? { ...queueOptions.check(options), fixed: true } : options);
   }
 
   /** Opens a rate limit, as `rateLimit` of the kit does. With `fixed` it always has room. */

@@ -5,10 +5,10 @@ import { join } from 'node:path';
 import { startWebhook } from '@conclave/dashboard/internal';
 import { registerServer } from '@conclave/frameworks';
 import conclavePlugin from '@conclave/frameworks/fastify';
-import { ConclaveModule, Locked } from '@conclave/frameworks/nestjs';
+import { ConclaveModule, Locked, WhileLeading } from '@conclave/frameworks/nestjs';
 import { lock, once, schedule } from '@conclave/recipes';
 import { queue, shards } from '@conclave/recipes/kit';
-import { type Client, type RequestOptions, withPolicy } from '@conclave/sdk';
+import { type Client, put, type RequestOptions, withPolicy } from '@conclave/sdk';
 import { spans } from '@conclave/sdk/opentelemetry';
 import { promMetrics } from '@conclave/sdk/prom-client';
 import { restoreBackup, startCluster } from '@conclave/server';
@@ -68,6 +68,37 @@ test.each<[string, string, (options: never) => unknown]>([
   ['datadir', 'dataDir', (options) => restoreBackup('backup.db', options)],
 ])('refuses %s, and suggests %s (case %#)', async (written, meant, call) => {
   await expect(c.run(() => call({ [written]: 1 } as never))).rejects.toThrow(`has no option "${written}": did you mean "${meant}"?`);
+});
+
+describe.each<[string, object]>([
+  ['a Date', new Date('2040-01-01')],
+  ['a Temporal.Instant', Temporal.Instant.from('2040-01-01T00:00Z')],
+  ['a Temporal.Duration', Temporal.Duration.from({ minutes: 1 })],
+])('%s in place of the options', (type, time) => {
+  test.each<[string, (options: never) => unknown]>([
+    ['put', (options) => client.put('k', 'v', options)],
+    [
+      'a put in a transaction',
+      (options) =>
+        client
+          .txn()
+          .then(put('k', 'v', options))
+          .commit(),
+    ],
+    ['add', async (options) => (await queue(client, 'mails')).add('ada', options)],
+    ['lock, before the body', (options) => lock(client, 'stock', options, nothing)],
+    ['lock, after the body', (options) => lock(client, 'stock', nothing, options)],
+    ['lock, beside other options', (options) => Reflect.apply(lock, undefined, [client, 'stock', options, nothing, {}])],
+    ['schedule', (options) => schedule(client, 'job', '0 9 * * *', options, nothing)],
+    ['close of a schedule', async (options) => (await schedule(undefined, 'job', '0 9 * * *', nothing, { fixed: [] })).close(options)],
+    ['queue of a service', async (options) => (await service()).queue('mails', options)],
+    ['WhileLeading', (options) => WhileLeading('boss', options)],
+    ['startCluster', (options) => startCluster(options)],
+  ])('is refused by %s, which writes nothing', async (_, call) => {
+    const before = await c.run(client.list('k'));
+    await expect(c.run(async () => await call(time as never))).rejects.toThrow(`takes an options object, not ${type}`);
+    expect((await c.run(client.list('k'))).revision).toBe(before.revision);
+  });
 });
 
 test('startCluster refuses an unknown option before it creates its folder', async () => {

@@ -2,7 +2,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Leadership, LeadOptions, Lock, LockName, LockOptions, ScheduleInterval, ScheduleOptions } from '@conclave/recipes';
 import { notGenerator, sharedByCopies } from '@conclave/sdk/internal';
 import { Inject } from '@nestjs/common';
-import { Conclave, lockOptions } from '../conclave.ts';
+import { Conclave, leadOptions, lockOptions } from '../conclave.ts';
 import { invalidArgument } from '../errors.ts';
 
 type Method = (...args: unknown[]) => unknown;
@@ -126,6 +126,7 @@ export function Scheduled(name: string, pattern: string | ScheduleInterval, opti
  * ```
  */
 export function WhileLeading(name: string, options?: Omit<LeadOptions, 'signal' | 'fixed'>): MethodDecorator {
+  leadOptions.check(options);
   return duty('WhileLeading', `the election "${name}"`, (conclave, method, instance) =>
     conclave.lead(name, (leadership: Leadership) => method(leadership), { ...options, health: boundTo(instance, options?.health) }),
   );

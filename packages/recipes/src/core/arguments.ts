@@ -77,10 +77,10 @@ export function optionsAndBody<Options extends object, Body extends (held: never
   let body: Body | undefined;
   for (const one of given) {
     if (isBody(one)) body = notGenerator(one);
-    else if (typeof one === 'object') options = one ?? options;
+    else if (typeof one === 'object') options = one === null ? options : table.check(one);
     else if (one !== undefined) throw invalidArgument(`expected options or a function to run, not a ${typeof one}`);
   }
-  return { options: table.check(options), body };
+  return { options: options ?? table.check(undefined), body };
 }
 
 function isBody<Options extends object, Body extends (held: never) => unknown>(given: Options | Body | undefined): given is Body {

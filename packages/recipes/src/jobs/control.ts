@@ -1,4 +1,3 @@
-import { types } from 'node:util';
 import { ConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { compareAndSwap } from '../core/journal/compare-and-swap.ts';
@@ -31,7 +30,7 @@ export function commandOf(
   options: RunOptions,
   by?: string,
 ): { readonly command: Command; readonly request: RequestOptions } {
-  if (typeof options !== 'object' || options === null || types.isDate(options))
+  if (typeof options !== 'object' || options === null)
     throw invalidArgument(`${action} takes an object of options, such as { ${action === 'run' ? 'dueAt' : 'reason'}: … }`);
   const request = requestOf((action === 'run' ? runTable : changeTable).check(options));
   const authorship = authorshipIn(options, by);

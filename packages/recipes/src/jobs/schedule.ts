@@ -1,5 +1,5 @@
 import type { Feed, Namespace } from '@conclave/sdk';
-import { notGenerator, sharedByCopies } from '@conclave/sdk/internal';
+import { notGenerator, sharedByCopies, tagOf } from '@conclave/sdk/internal';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
@@ -39,9 +39,9 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', {
 /** Records of the schedules that are open, by the signal `closed`, which all namespaces of a client share. */
 const openRecords = sharedByCopies('open-schedules', new WeakMap<object, Set<string>>());
 
-/** Recognises what `close` gets as a listener: anything but a plain object that has an option, or only booleans and numbers. */
+/** Recognises what `close` gets as a listener: anything but a time, or a plain object that has an option or only booleans and numbers. */
 function isEvent(given: ScheduleCloseOptions | undefined): boolean {
-  if (Object.getPrototypeOf(Object(given)) !== Object.prototype) return true;
+  if (Object.getPrototypeOf(Object(given)) !== Object.prototype) return !/^(Date$|Temporal\.)/.test(tagOf(given));
   if (given?.abort !== undefined || given?.forget !== undefined) return false;
   return Object.values(given ?? {}).some((value) => ['string', 'object', 'function'].includes(typeof value));
 }

@@ -1,3 +1,4 @@
+import { runInNewContext } from 'node:vm';
 import { expect, test } from 'vitest';
 import { handedOut, KnownOptions } from './known-options.ts';
 
@@ -45,4 +46,39 @@ test('takes only the signal of an object that was handed out, but refuses a copy
   const item = handedOut({ id: 7, ttlSeconds: 5, signal });
   expect(poolOptions().check(item)).toEqual({ signal });
   expect(() => poolOptions().check({ ...item })).toThrow('openPool has no option "id"');
+});
+
+test.each<[string, object]>([
+  ['a Date', new Date(0)],
+  ['a Date', runInNewContext('new Date(0)')],
+  ['a Temporal.Instant', Temporal.Instant.fromEpochMilliseconds(0)],
+  ['a Temporal.Duration', Temporal.Duration.from({ minutes: 1 })],
+  ['a Temporal.PlainTime', Temporal.PlainTime.from('03:00')],
+  ['a Map', new Map([['ttlSeconds', 5]])],
+  ['a Promise', Promise.resolve({ ttlSeconds: 5 })],
+  ['an Array', []],
+])('refuses %s, which has no fields, in place of an options object', (type, given) => {
+  expect(() => poolOptions().check(given)).toThrow(`openPool takes an options object, not ${type}`);
+});
+
+class Getters {
+  get ttlSeconds(): number {
+    return 5;
+  }
+}
+
+class Tagged extends Getters {
+  get [Symbol.toStringTag](): string {
+    return 'Settings';
+  }
+}
+
+test.each<[string, object]>([
+  ['an instance with getters', new Getters()],
+  ['an instance with a tag', new Tagged()],
+  ['an object without a prototype', Object.create(null)],
+  ['an object that inherits its options', Object.create({ ttlSeconds: 5 })],
+  ['an object of another realm', runInNewContext('({})')],
+])('accepts %s', (_, given) => {
+  expect(poolOptions().check(given)).toBe(given);
 });

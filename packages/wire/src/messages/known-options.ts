@@ -1,6 +1,10 @@
 import { nearest } from './nearest.ts';
+import { tagOf, typeOf } from './type-of.ts';
 
 type Names<Options> = { readonly [Name in keyof Options]-?: true };
+
+/** Tags of built-in objects whose content is in no field, so that they would count as empty options. */
+const notOptions = /^(Date|Temporal\.\w+|(Weak)?(Map|Set)|Promise|RegExp|URL\w*|\w*Array\w*|Number|BigInt|String|Boolean)$/;
 
 const handedOutMark = Symbol.for('conclave.handed-out');
 
@@ -39,11 +43,12 @@ export class KnownOptions<Options extends object> {
   /** Returns the options to work with. Throws if one is unknown, unless its value is `undefined`. */
   check<Given extends Options | undefined>(options: Given): Given {
     // JavaScript callers may pass anything, such as a number meant as a time to live.
-    if (typeof options !== 'object' && options !== undefined)
-      throw this.refusal(`${this.#functionName} takes an options object, not a ${typeof options}`);
+    if (typeof options !== 'object' && options !== undefined) throw this.#notOptions(options);
     let unknown: string[] | undefined;
+    let isEmpty = true;
     // Avoids `Object.keys`, which would create an array for every valid call.
     for (const name in options) {
+      isEmpty = false;
       if (this.#accepted.has(name)) continue;
       // Its other fields only look like options, as the `id` of a queue's item does.
       if (Reflect.get(options, handedOutMark) === true) return this.check({ signal: Reflect.get(options, 'signal') } as Given);
@@ -52,11 +57,16 @@ export class KnownOptions<Options extends object> {
       unknown.push(name);
     }
     if (unknown !== undefined) throw this.refusal(unknown.map((name) => this.#explain(name)).join('; '));
+    if (isEmpty && options && options.constructor !== Object && notOptions.test(tagOf(options))) throw this.#notOptions(options);
     return options;
   }
 
   protected refusal(message: string): Error {
     return new TypeError(message);
+  }
+
+  #notOptions(given: unknown): Error {
+    return this.refusal(`${this.#functionName} takes an options object, not ${typeOf(given)}`);
   }
 
   #explain(name: string): string {

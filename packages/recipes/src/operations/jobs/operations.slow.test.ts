@@ -308,7 +308,7 @@ describe('in virtual time', () => {
       await expect(c.run<unknown>(call.call(jobs, 'nigthly'))).rejects.toThrow('there is no schedule "nigthly"; did you mean "nightly"?');
     for (const dueAt of ['yesterday', '2020-02-30T03:00:00Z', '2020-01-31T03:00:00', new Date(Number.NaN), 5, null])
       await expect(c.run(jobs.run('nightly', { dueAt } as never))).rejects.toThrow('dueAt must be a valid Date');
-    await expect(c.run(jobs.run('nightly', new Date() as never))).rejects.toThrow('takes an object of options');
+    await expect(c.run(jobs.run('nightly', new Date() as never))).rejects.toThrow('run takes an options object, not a Date');
     await expect(c.run(jobs.pause('nightly', { reson: 'x' } as never))).rejects.toThrow('did you mean "reason"');
     expect(() => (jobs.watch as (name: string) => unknown)('nightly')).toThrow('use watchOne');
     await expect(c.run(jobs.pause(''))).rejects.toMatchObject({ code: 'invalid-argument' });
