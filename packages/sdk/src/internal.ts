@@ -23,6 +23,7 @@ export { connectOptions } from './call-options.ts';
 export type { ClientContext, StartSpan, WorkSpan } from './client-context.ts';
 export { withCaller } from './errors/with-caller.ts';
 export { KnownOptions } from './known-options.ts';
+export { ownBytes } from './kv/text.ts';
 export { PolicyView } from './policy/policy-view.ts';
 export { notGenerator, resultOf, verdictOf } from './rx/body.ts';
 export type { FeedHost, FeedSink, FeedSource } from './rx/feed.ts';

@@ -25,7 +25,7 @@ import { type Endpoints, parseEndpoints } from './discovery/parse-endpoints.ts';
 import { SrvDiscovery } from './discovery/srv-discovery.ts';
 import { ConclaveError, cancelled, invalidArgument } from './errors/conclave-error.ts';
 import { KeyPrefix } from './kv/key-range.ts';
-import { assertAtLeast, assertText, toBytes } from './kv/text.ts';
+import { assertAtLeast, assertText, ownBytes, toBytes } from './kv/text.ts';
 import { notIdentified } from './login/token.ts';
 import { Meter } from './metrics/meter.ts';
 import { waitUntil } from './timing/wait-until.ts';
@@ -77,7 +77,7 @@ export async function openClient(where: string | ConnectOptions | undefined, mor
   const { middleware } = options;
   const meter = options.metrics && new Meter(options.metrics, runtime);
   const username = credentials !== undefined && 'username' in credentials ? credentials.username : undefined;
-  const namespace = toBytes(options.namespace ?? '', 'namespace');
+  const namespace = ownBytes(toBytes(options.namespace ?? '', 'namespace'));
   const observer = new ConnectObserver(() => runtime.monotonic());
   const engine = new Engine({
     choice,

@@ -35,6 +35,7 @@ export class JobCopy {
       this.#duringRead = undefined;
     });
     this.#kvs = new Map([...reading.kvs].filter(([key]) => this.#hasSlots || !key.startsWith(this.#keys.scheduled)));
+    for (const kv of reading.kvs.values()) kv.keep();
     this.#readAt = reading.revision;
     this.#releasedAt = reading.revision;
     this.#holder = reading.holder;
@@ -56,7 +57,7 @@ export class JobCopy {
       const folder = [scheduled, manual].find((start) => key.startsWith(start));
       for (const other of this.#kvs.values())
         if (folder !== undefined && other.key.startsWith(folder) && other.modRevision < revision) this.#kvs.delete(other.key);
-      this.#kvs.set(key, kv);
+      this.#kvs.set(key, kv.keep());
     }
   }
 

@@ -305,7 +305,7 @@ class ConsumerLoop {
     const snapshot = snapshotRead.take(responses.slice(-snapshotRead.reads.length) as ListResult[], result.revision);
     // If the condition has failed, an earlier copy of this request was applied, or the key is no longer ours.
     this.#assertOwn(snapshot, record);
-    this.#own = snapshot.own;
+    this.#own = snapshot.own?.keep();
     this.#declared = declared;
     this.#finished = this.#finished.filter((one) => !own.includes(one));
     for (const { claim } of own) this.#claims.delete(claim.key);

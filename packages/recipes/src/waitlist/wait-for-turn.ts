@@ -49,6 +49,7 @@ export async function waitForTurn(
           .commit(atQuickestMember);
       const { responses, revision: readAt } = results ?? (await retryInScope(client, scope, read));
       if (keys.some((_, at) => (responses[at] as KeyValue | undefined)?.createRevision !== token)) throw gone();
+      for (const own of responses.slice(0, keys.length)) (own as KeyValue).keep();
       found = (responses.slice(keys.length) as ListResult[]).map(({ kvs }) => kvs);
       revision = readAt;
       results = undefined;
@@ -59,6 +60,7 @@ export async function waitForTurn(
     if (target.outwaitsStray === true) warnOfStray(waiter, found);
     else refuseStray(waiter, found);
     if (!mayWait) return undefined;
+    for (const kv of found.flat()) kv.keep();
     waiter.blockedIn = wait.queue;
     results = await untilWoken(waiter, scope, { ...wait, startRevision: revision + 1n, reads });
   }

@@ -98,7 +98,7 @@ export class Consumer {
     const { cursor, eventsMax = 1, start = 'existing' } = options;
     this.#source = source;
     this.#prefix = prefix;
-    this.#range = prefix.range(target);
+    this.#range = prefix.lastingRange(target);
     this.#options = options;
     this.#eventsMax = toCounter(eventsMax, 'eventsMax');
     this.#body = body;

@@ -1,7 +1,7 @@
 import { prefixEnd } from '@conclave/protocol';
 import { typeOf } from '@conclave/wire';
 import { invalidArgument } from '../errors/conclave-error.ts';
-import { concatBytes, isBytes, type Key, noBytes, toBytes } from './text.ts';
+import { concatBytes, isBytes, type Key, noBytes, ownBytes, toBytes } from './text.ts';
 
 /**
  * Range of keys, from `start` up to but not including `end`. Created by {@link prefix}, {@link range}, {@link fromKey} and {@link
@@ -27,7 +27,7 @@ export type Target = Key | KeyRange;
  * ```
  */
 export function prefix(text: Key): KeyRange {
-  const start = toBytes(text, 'a prefix');
+  const start = ownBytes(toBytes(text, 'a prefix'));
   const end = endOf(start);
   return { kind: 'range', start, end: isOpen(end) ? undefined : end };
 }
@@ -43,7 +43,7 @@ export function prefix(text: Key): KeyRange {
 export function range(start: Key, end: Key): KeyRange {
   const bound = toBytes(end);
   if (bound.length === 0 || isOpen(bound)) throw invalidArgument('a range needs a non-empty end; for a range without an end, use fromKey');
-  return { kind: 'range', start: toBytes(start), end: bound };
+  return { kind: 'range', start: ownBytes(toBytes(start)), end: ownBytes(bound) };
 }
 
 /**
@@ -55,7 +55,7 @@ export function range(start: Key, end: Key): KeyRange {
  * ```
  */
 export function fromKey(start: Key): KeyRange {
-  return { kind: 'range', start: toBytes(start), end: undefined };
+  return { kind: 'range', start: ownBytes(toBytes(start)), end: undefined };
 }
 
 /**
@@ -123,6 +123,12 @@ export class KeyPrefix {
     const { start, end } = target;
     if (this.bytes.length === 0) return { key: start.length === 0 ? zero : start, rangeEnd: end ?? zero };
     return { key: this.#before(start), rangeEnd: end === undefined ? endOf(this.bytes) : this.#before(end) };
+  }
+
+  /** Returns a range to keep, as a watch does. */
+  lastingRange(target: Target): WireRange {
+    const { key, rangeEnd } = this.range(target);
+    return { key: ownBytes(key), rangeEnd: rangeEnd.length === 0 ? noBytes : ownBytes(rangeEnd) };
   }
 
   /** Uses Node's pool of buffers, because memory of its own for each key of a request is slow. */

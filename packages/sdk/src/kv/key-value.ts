@@ -1,6 +1,6 @@
 import type { KeyValue as WireKeyValue } from '@conclave/protocol';
 import type { KeyPrefix } from './key-range.ts';
-import { toText } from './text.ts';
+import { ownBytes, toText } from './text.ts';
 
 /**
  * Key with its value and revisions, as stored at one revision.
@@ -85,5 +85,15 @@ export class KeyValue {
   toJSON(): object {
     const { key, value, createRevision, modRevision, version, lease } = this;
     return { key, value, createRevision: `${createRevision}`, modRevision: `${modRevision}`, version: `${version}`, lease: `${lease}` };
+  }
+
+  /**
+   * Moves the bytes out of the message that they arrived in, before the key is kept for long.
+   *
+   * @hidden
+   */
+  keep(): this {
+    Object.assign(this.wire, { key: ownBytes(this.wire.key), value: ownBytes(this.wire.value) });
+    return this;
   }
 }

@@ -35,6 +35,14 @@ export function copyOfBytes<Given>(given: Given): Given {
   return isBytes(given) ? (Buffer.from(given) as Given) : given;
 }
 
+/**
+ * Copies bytes that live long into memory of their own. Small Buffers, such as those of {@link toBytes} and of responses, share a block
+ * of Node's pool, and keep all its 64 KiB alive. A Buffer stays a Buffer.
+ */
+export function ownBytes(bytes: Uint8Array): Uint8Array {
+  return Uint8Array.prototype.slice.call(bytes);
+}
+
 /** Copies the bytes in a key, a range or an operation, as {@link copyOfBytes} does. */
 export function copyOf<Given>(given: Given): Given {
   if (isBytes(given)) return copyOfBytes(given);

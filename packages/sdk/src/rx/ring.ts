@@ -20,7 +20,7 @@ export function watchFeed(hub: WatchHub, prefix: KeyPrefix, target: Target, opti
   if (!(bytesMax >= 1)) throw invalidArgument(`bufferedBytesMax must be 1 or more, not ${bytesMax}`);
   if (onCompacted !== 'fail' && onCompacted !== 'relist') throw invalidArgument(`onCompacted must be fail or relist, not ${onCompacted}`);
   const isPlain = overflow === 'pause' && countMax === bufferedEventsDefault && bytesMax === bytesMaxDefault;
-  const { key, rangeEnd } = prefix.range(target);
+  const { key, rangeEnd } = prefix.lastingRange(target);
   const plan: WatchPlan = {
     hub,
     prefix,

@@ -7,7 +7,7 @@ import { requestOptions } from '../known-options.ts';
 import { type Comparison, key as keyOf } from '../kv/comparison.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import { del, get, put } from '../kv/operation.ts';
-import { toText, toValueBytes, type Value } from '../kv/text.ts';
+import { ownBytes, toText, toValueBytes, type Value } from '../kv/text.ts';
 import { onAbort } from '../timing/abort.ts';
 import type { WatchEvent } from '../watch/watch-event.ts';
 import { Hold, type HoldHost } from './hold.ts';
@@ -68,8 +68,8 @@ export class HeldKey extends Hold {
   /** @internal */
   constructor(host: HoldHost, keyBytes: Uint8Array, value: Uint8Array, ifTaken: 'wait' | 'overwrite') {
     super(host, `key ${toText(keyBytes)}`);
-    this.keyBytes = keyBytes;
-    this.#value = value;
+    this.keyBytes = ownBytes(keyBytes);
+    this.#value = ownBytes(value);
     this.#ifTaken = ifTaken;
   }
 
@@ -102,7 +102,7 @@ export class HeldKey extends Hold {
   async update(value: Value, options: RequestOptions = {}): Promise<void> {
     updateOptions.check(options);
     if (this.isReleased) throw this.released();
-    this.#value = toValueBytes(value, this.key);
+    this.#value = ownBytes(toValueBytes(value, this.key));
     const nth = ++this.#nth;
     this.wake('asked');
     const late = (): ConclaveError =>
@@ -116,7 +116,7 @@ export class HeldKey extends Hold {
 
   /** @internal Called when the program declares a key that the session took over. */
   adopt(value: Uint8Array, ifTaken: 'wait' | 'overwrite'): void {
-    this.#value = value;
+    this.#value = ownBytes(value);
     this.#ifTaken = ifTaken;
     this.#nth++;
     this.set({ state: 'pending' });
@@ -227,7 +227,7 @@ export class HeldKey extends Hold {
       return this.#placed(sessionLease, kv.createRevision, created.revision);
     if (!this.#mayReplace(kv, sessionLease)) {
       this.#watch(sessionLease, created.revision + 1n);
-      return { state: 'taken', kv };
+      return { state: 'taken', kv: kv.keep() };
     }
     // The write may be hedged: at most one copy passes the comparison. If the other copy answers, the next attempt finds the value.
     const replacing: CopyOptions = { signal, onCopy() {} };

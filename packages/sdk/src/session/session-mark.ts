@@ -4,6 +4,7 @@ import { ConclaveError } from '../errors/conclave-error.ts';
 import { type Comparison, key } from '../kv/comparison.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
 import { get, put } from '../kv/operation.ts';
+import { ownBytes } from '../kv/text.ts';
 
 /**
  * The key that records the owner of a session. It exists as long as the lease.
@@ -28,7 +29,7 @@ export class SessionMark {
 
   /** Returns a condition that holds while `owner` owns the session. It is valid in all namespaces, as locks may be in another. */
   guard(owner: string): Comparison {
-    return { ...key(this.#prefix.key(this.key)).value.equals(heldBy(owner)), isAbsolute: true };
+    return { ...key(ownBytes(this.#prefix.key(this.key))).value.equals(heldBy(owner)), isAbsolute: true };
   }
 
   /** Offers the session to the holder of `claim`: the first step of a hand-over. Idempotent. */

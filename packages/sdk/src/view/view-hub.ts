@@ -72,7 +72,7 @@ export class ViewHub {
 }
 
 function toRanges(prefix: KeyPrefix, targets: Target | readonly Target[]): readonly WireRange[] {
-  const ranges = (isList(targets) ? targets : [targets]).map((target) => prefix.range(target));
+  const ranges = (isList(targets) ? targets : [targets]).map((target) => prefix.lastingRange(target));
   if (ranges.length === 0) throw invalidArgument('a view needs at least one target');
   const keys = ranges.map(({ key, rangeEnd }) => KeyRange.fromWire(key, rangeEnd));
   for (const [at, range] of keys.entries()) {
