@@ -43,7 +43,7 @@ async function count(kind: 'conclave' | 'etcd', version: EtcdLine): Promise<Reco
   const time = async <T>(row: Row, call: () => Promise<T>): Promise<T> => {
     const startedAt = performance.now();
     const result = await call();
-    counts.set(row, [...(counts.get(row) ?? []), (performance.now() - startedAt) / delayMs]);
+    counts.getOrInsert(row, []).push((performance.now() - startedAt) / delayMs);
     return result;
   };
   const take = async (row: Row, client: Client, name: string): Promise<void> => (await time(row, () => lock(client, name))).release();

@@ -201,7 +201,7 @@ function ratios(ours: readonly number[] = [], theirs: readonly number[] = []): n
 }
 
 function push(map: Map<string, number[]>, key: string, value: number): void {
-  map.set(key, [...(map.get(key) ?? []), value]);
+  map.getOrInsert(key, []).push(value);
 }
 
 function failed(): never {

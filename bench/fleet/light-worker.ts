@@ -37,7 +37,5 @@ async function start(number: number): Promise<void> {
 }
 
 function onSetting(value: number): void {
-  const times = arrivals.get(value) ?? [];
-  arrivals.set(value, times);
-  times.push(Date.now());
+  arrivals.getOrInsert(value, []).push(Date.now());
 }

@@ -94,9 +94,7 @@ async function start(number: number, isTicking: boolean): Promise<Instance> {
 }
 
 function noteArrival(number: number, setting: number): void {
-  const times = arrivals.get(setting) ?? new Map<number, number>();
-  arrivals.set(setting, times);
-  if (!times.has(number)) times.set(number, Date.now());
+  arrivals.getOrInsertComputed(setting, () => new Map()).getOrInsert(number, Date.now());
 }
 
 function openSchedule(client: Sdk.Client, service: string, isTicking: boolean): Promise<Instance['schedule']> {

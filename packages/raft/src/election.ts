@@ -50,7 +50,7 @@ export class Election {
 
   /** Counts the first answer of each voter and ignores repeated ones. */
   count(voter: MemberId, granted: boolean): VoteResult {
-    if (!this.#votes.has(voter)) this.#votes.set(voter, granted);
+    this.#votes.getOrInsert(voter, granted);
     return voteResult(this.#member.conf.voters, this.#votes);
   }
 

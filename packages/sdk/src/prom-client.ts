@@ -209,8 +209,7 @@ class ObservedClients {
   readonly #byName = new Map<string, Set<ClientGauges>>();
 
   add(name: string, gauges: ClientGauges): () => void {
-    const named = this.#byName.get(name) ?? new Set();
-    this.#byName.set(name, named.add(gauges));
+    const named = this.#byName.getOrInsert(name, new Set()).add(gauges);
     return () => {
       named.delete(gauges);
       if (named.size === 0 && this.#byName.get(name) === named) this.#byName.delete(name);

@@ -229,12 +229,7 @@ export class Folder {
   /** @param copies keeps a node with several names one node, in the durable and the visible names. */
   fork(copies: Map<Node, Node> = new Map()): Folder {
     const copy = new Folder();
-    const forked = (node: Node): Node => {
-      const known = copies.get(node);
-      const made = known ?? (node instanceof Folder ? node.fork(copies) : node.fork());
-      copies.set(node, made);
-      return made;
-    };
+    const forked = (node: Node): Node => copies.getOrInsertComputed(node, () => (node instanceof Folder ? node.fork(copies) : node.fork()));
     copy.#visible = new Map([...this.#visible].map(([name, node]) => [name, forked(node)]));
     copy.#durable = new Map([...this.#durable].map(([name, node]) => [name, forked(node)]));
     copy.#changes = this.#changes.map((change) => ({ ...change, node: forked(change.node) }));

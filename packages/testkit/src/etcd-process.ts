@@ -17,13 +17,12 @@ export function etcdBinary(line: EtcdLine, tool: 'etcd' | 'etcdctl'): string | u
 
 /** Returns the version that the binary reports, as `major.minor.patch`. */
 export function etcdVersion(line: EtcdLine): string {
-  const known = versions.get(line);
-  if (known !== undefined) return known;
-  const said = execFileSync(etcdBinaryOf(line), ['--version'], { encoding: 'utf8' });
-  const version = /etcd Version: (\d+\.\d+\.\d+)/.exec(said)?.[1];
-  if (version === undefined) throw new Error(`no version in: ${said}`);
-  versions.set(line, version);
-  return version;
+  return versions.getOrInsertComputed(line, () => {
+    const said = execFileSync(etcdBinaryOf(line), ['--version'], { encoding: 'utf8' });
+    const version = /etcd Version: (\d+\.\d+\.\d+)/.exec(said)?.[1];
+    if (version === undefined) throw new Error(`no version in: ${said}`);
+    return version;
+  });
 }
 
 export interface EtcdOptions {

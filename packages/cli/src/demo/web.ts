@@ -83,7 +83,7 @@ function sharesOf(features: Flags): ReadonlyMap<string, string> {
   const variants = new Map<string, string[]>();
   for (const customer of customers)
     for (const { name, evaluation } of features.list(customer))
-      variants.set(name, [...(variants.get(name) ?? []), evaluation?.variant ?? 'the default of the code']);
+      variants.getOrInsert(name, []).push(evaluation?.variant ?? 'the default of the code');
   return new Map([...variants].map(([name, all]) => [name, tally(all)]));
 }
 

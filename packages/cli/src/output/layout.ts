@@ -83,8 +83,7 @@ const paddingMax = 120;
 
 function gridLines({ header, rows }: Grid, screen: Screen): Line[] {
   const cells = [...(header ? [header.map((title) => tinted('dim', title))] : []), ...rows].map((row) => row.map(spansOf));
-  const widths = (header && screen.widths?.get(header.join())) ?? [];
-  if (header) screen.widths?.set(header.join(), widths);
+  const widths = (header && screen.widths?.getOrInsert(header.join(), [])) ?? [];
   for (const row of cells)
     for (const [at, cell] of row.entries()) widths[at] = Math.max(widths[at] ?? 0, Math.min(paddingMax, spansWidth(cell)));
   if (!narrow(widths, screen.columns) && header !== undefined)

@@ -159,7 +159,7 @@ function duty(
       start: (conclave, instance) =>
         start(conclave, (...args) => Reflect.apply(Reflect.get(instance, key) as Method, instance, args), instance),
     };
-    duties.set(prototype, [...(duties.get(prototype) ?? []), declared]);
+    duties.getOrInsert(prototype, []).push(declared);
   };
 }
 

@@ -43,8 +43,7 @@ export function checkMethods(modules: ModulesContainer, log: Logger): ReadonlySe
     const type = wrapper.isFactory ? token : (metatype ?? token);
     const { host } = wrapper;
     for (const duty of dutiesOf(instance)) {
-      const owner: Owner = owners.get(duty.subject) ?? { duty, token, type, host, instance };
-      owners.set(duty.subject, owner);
+      const owner = owners.getOrInsert(duty.subject, { duty, token, type, host, instance });
       if (owner.duty === duty && (owner.token === token || (owner.type === type && owner.host === host))) {
         if (owner.instance !== instance) copies.add(instance);
         continue;

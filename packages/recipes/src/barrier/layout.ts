@@ -36,23 +36,22 @@ const parsed = new WeakMap<KeyValue, Member | undefined>();
 
 /** Returns undefined for a key that no participant wrote. */
 export function memberIn(kv: KeyValue): Member | undefined {
-  if (parsed.has(kv)) return parsed.get(kv);
+  return parsed.getOrInsertComputed(kv, parseMember);
+}
+
+function parseMember(kv: KeyValue): Member | undefined {
   const record = recordIn(kv);
   const { participant, parties, hasArrived } = record;
   const arrivedAt = timeIn(record['arrivedAt']);
-  const member =
-    kv.lease !== 0n && typeof parties === 'number' && typeof hasArrived === 'boolean'
-      ? {
-          participant: typeof participant === 'string' ? participant : null,
-          process: processIn(record),
-          parties,
-          hasArrived,
-          arrivedAt,
-          kv,
-        }
-      : undefined;
-  parsed.set(kv, member);
-  return member;
+  if (kv.lease === 0n || typeof parties !== 'number' || typeof hasArrived !== 'boolean') return undefined;
+  return {
+    participant: typeof participant === 'string' ? participant : null,
+    process: processIn(record),
+    parties,
+    hasArrived,
+    arrivedAt,
+    kv,
+  };
 }
 
 /** Returns the revision up to which arrivals were let through; 0 if the key is missing or invalid. */

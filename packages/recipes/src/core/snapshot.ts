@@ -91,8 +91,7 @@ function builtInStateOf(value: object): unknown {
 function instanceStateOf(value: object, copy: Copy): unknown {
   const privateFields: unknown[] = [];
   for (let prototype = Object.getPrototypeOf(value); !isRoot(prototype); prototype = Object.getPrototypeOf(prototype)) {
-    if (!classReaders.has(prototype)) classReaders.set(prototype, readersOf(prototype));
-    for (const read of classReaders.get(prototype) ?? []) {
+    for (const read of classReaders.getOrInsertComputed(prototype, readersOf)) {
       if (read === undefined) return Symbol();
       privateFields.push(copy(read.call(value)));
     }

@@ -20,8 +20,7 @@ const busy = new WeakMap<Namespace, Map<string, Adder>>();
 
 /** Adds to a counter, and resolves with the new value. */
 export function add(client: Namespace, name: string, amount: number, limit: RequestOptions): Promise<number> {
-  const adders = busy.get(client) ?? new Map<string, Adder>();
-  busy.set(client, adders);
+  const adders = busy.getOrInsertComputed(client, () => new Map());
   const addition: Addition = { amount, isSent: false, resolve() {}, reject() {} };
   return waitUntil<number>(
     client,

@@ -84,8 +84,7 @@ export async function lead(
   }
   assertClient(client);
   const election = toName(name, electionKind.subject);
-  const failed = failedCalls.get(client) ?? new Map();
-  failedCalls.set(client, failed);
+  const failed = failedCalls.getOrInsert(client, new Map());
   const presence: Presence = failed.get(election)?.presence ?? new Presence(client, presenceKeysOf('election', election), { tag: leadTag });
   failed.get(election)?.release();
   let recordedStop: Promise<void> | undefined;

@@ -88,8 +88,7 @@ export class JobAffinity {
     this.#store = store;
     this.#gapMs = gapMs;
     this.#onChange = onChange;
-    this.#clientJobs = jobsByClient.get(runtime) ?? new Set();
-    jobsByClient.set(runtime, this.#clientJobs);
+    this.#clientJobs = jobsByClient.getOrInsert(runtime, new Set());
     job.lifetime.signal.addEventListener('abort', () => {
       this.#claim?.cancel();
       this.#handover?.cancel();

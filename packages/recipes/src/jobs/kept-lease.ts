@@ -28,8 +28,7 @@ export function forgetKeptLease(client: Namespace, seconds: number): void {
 export async function keptFor(client: Namespace, seconds: number): Promise<Lease | undefined> {
   if (seconds > keepSecondsMax) return undefined;
   const { runtime } = client;
-  const byTime = leases.get(client) ?? new Map();
-  leases.set(client, byTime);
+  const byTime = leases.getOrInsert(client, new Map());
   const known = byTime.get(seconds);
   if (known !== undefined && runtime.monotonic() - known.since < seconds * 1_000 && known.uses++ < usesMax) {
     const lease = await known.lease;

@@ -216,8 +216,7 @@ export class SharedStore implements ItemStore {
   }
 
   async #inTurn<T>(id: string, { waiting }: Call, work: () => Promise<T>): Promise<T> {
-    const turn = this.#turns.get(id) ?? { gate: new Gate(1), calls: 0 };
-    this.#turns.set(id, turn);
+    const turn = this.#turns.getOrInsertComputed(id, () => ({ gate: new Gate(1), calls: 0 }));
     turn.calls++;
     try {
       return await turn.gate.pass(work, waiting);

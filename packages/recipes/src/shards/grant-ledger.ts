@@ -45,7 +45,7 @@ export class GrantLedger {
     this.#free.delete(grant.item);
     const { lease } = grant.kv;
     if (grant.isMoving) this.#moving.add(grant);
-    else this.#kept.set(lease, (this.#kept.get(lease) ?? new Set()).add(grant));
+    else this.#kept.getOrInsert(lease, new Set()).add(grant);
   }
 
   /** Chooses owners for items without one. Each goes to the member with the fewest items among those that list it. */

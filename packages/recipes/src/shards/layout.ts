@@ -80,11 +80,10 @@ export class Layout {
 
   /** Returns undefined for a key that is not the record of a member, or has no lease. */
   entryIn(kv: KeyValue): MemberEntry | undefined {
-    if (!entries.has(kv)) {
+    return entries.getOrInsertComputed(kv, () => {
       const record = kv.lease !== 0n && kv.key.startsWith(this.members) && memberIn(kv.key.slice(this.members.length), kv.value);
-      entries.set(kv, record ? { ...record, kv } : undefined);
-    }
-    return entries.get(kv);
+      return record ? { ...record, kv } : undefined;
+    });
   }
 
   rosterIn(kvs: Iterable<KeyValue>): Roster {

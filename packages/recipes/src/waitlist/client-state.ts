@@ -34,23 +34,17 @@ export class ClientState {
   #processFields: string | undefined;
 
   static of(client: Namespace): ClientState {
-    let state = ClientState.#byClient.get(client);
-    if (state === undefined) {
-      state = new ClientState(client);
-      ClientState.#byClient.set(client, state);
-    }
-    return state;
+    return ClientState.#byClient.getOrInsertComputed(client, (own) => new ClientState(own));
   }
 
   private constructor(client: Namespace) {
     this.#client = client;
     this.deleter = new Deleter(client);
     this.namespaceId = Buffer.from(client.context.prefix).toString('latin1');
-    const shared = ClientState.#byRuntime.get(client.runtime) ?? {
+    const shared = ClientState.#byRuntime.getOrInsertComputed(client.runtime, () => ({
       stackBudget: { since: Number.NEGATIVE_INFINITY, used: 0 },
       lateGrants: new LateGrants(client.runtime, concurrentRequestsMax),
-    };
-    ClientState.#byRuntime.set(client.runtime, shared);
+    }));
     this.#stackBudget = shared.stackBudget;
     this.lateGrants = shared.lateGrants;
   }

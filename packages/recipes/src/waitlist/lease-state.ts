@@ -20,12 +20,7 @@ export class LeaseState {
   #sweeper: Sweeper | undefined;
 
   static of(lease: Lease): LeaseState {
-    let state = LeaseState.#byLease.get(lease);
-    if (state === undefined) {
-      state = new LeaseState(lease);
-      LeaseState.#byLease.set(lease, state);
-    }
-    return state;
+    return LeaseState.#byLease.getOrInsertComputed(lease, (own) => new LeaseState(own));
   }
 
   private constructor(lease: Lease) {
@@ -35,10 +30,9 @@ export class LeaseState {
   /** Claims the keys of a waiter. Returns false if another call has one of them. */
   claimKeys({ client, keys }: WaiterKeys): boolean {
     this.#claimedKeys ??= new WeakMap();
-    const claimed = this.#claimedKeys.get(client) ?? new Set<string>();
+    const claimed = this.#claimedKeys.getOrInsertComputed(client, () => new Set());
     if (keys.some((key) => claimed.has(key))) return false;
     for (const key of keys) claimed.add(key);
-    this.#claimedKeys.set(client, claimed);
     return true;
   }
 

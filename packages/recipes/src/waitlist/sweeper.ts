@@ -36,8 +36,7 @@ export class Sweeper {
 
   add({ client, keys }: WaiterKeys): void {
     const { namespaceId } = ClientState.of(client);
-    const left = this.#former.get(namespaceId) ?? { client, keys: new Set<string>() };
-    this.#former.set(namespaceId, left);
+    const left = this.#former.getOrInsertComputed(namespaceId, () => ({ client, keys: new Set() }));
     for (const name of keys) left.keys.add(name);
     if (left.keys.size > 2 * keysMax) for (const name of [...left.keys].slice(0, keysMax)) left.keys.delete(name);
     if (this.#timer !== undefined && this.#delayMs === sweepMsMin) return;

@@ -25,8 +25,7 @@ export class StartingWatches {
   add(range: Keys): () => void {
     const watch: StartingWatch = { keys: toRange(range), waiting: new Set() };
     const id = watch.keys.isSingle ? idOf(watch.keys.key) : ranges;
-    const group = this.#groups.get(id) ?? new Set();
-    this.#groups.set(id, group.add(watch));
+    const group = this.#groups.getOrInsert(id, new Set()).add(watch);
     return () => {
       const { waiting } = watch;
       if (waiting === undefined) return;

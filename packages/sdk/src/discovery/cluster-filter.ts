@@ -112,10 +112,7 @@ export class ClusterFilter {
     const clusters = new Map<bigint, Cluster>();
     for (const endpoint of this.#endpoints) {
       const id = this.#replies.get(endpoint)?.clusterId;
-      if (id === undefined) continue;
-      const cluster = clusters.get(id) ?? { id, addresses: new Set() };
-      cluster.addresses.add(endpoint.address);
-      clusters.set(id, cluster);
+      if (id !== undefined) clusters.getOrInsert(id, { id, addresses: new Set() }).addresses.add(endpoint.address);
     }
     return [...clusters.values()].reduce<Cluster | undefined>(
       (best, cluster) => (best === undefined || cluster.addresses.size > best.addresses.size ? cluster : best),

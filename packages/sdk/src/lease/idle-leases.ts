@@ -54,10 +54,15 @@ export class IdleLeases {
     if (this.#engine.isClosed || !(ttlSeconds >= 1 && ttlSeconds <= ttlSecondsMax)) return undefined;
     if (!keepsSpare) return this.#takeUsed(ttlSeconds);
     const now = this.#engine.runtime.monotonic();
-    const demand = this.#demands.get(ttlSeconds) ?? { ttlSeconds, lastAt: now, spare: undefined, isGranting: false, timer: undefined };
+    const demand = this.#demands.getOrInsert(ttlSeconds, {
+      ttlSeconds,
+      lastAt: now,
+      spare: undefined,
+      isGranting: false,
+      timer: undefined,
+    });
     const pauseMs = now - demand.lastAt;
     demand.lastAt = now;
-    this.#demands.set(ttlSeconds, demand);
     const used = this.#takeUsed(ttlSeconds);
     if (used !== undefined) return used;
     const spare = this.#takeSpare(demand);

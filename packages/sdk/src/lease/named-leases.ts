@@ -10,8 +10,8 @@ const namedMax = 4_096;
 export function noteNamedLease(engine: Engine, options: PutOptions | undefined): void {
   const lease = options?.lease;
   if (lease === undefined || typeof lease === 'object') return;
-  const ids = named.get(engine) ?? new Set<bigint>();
-  named.set(engine, ids.add(toId(lease, 'lease')));
+  const ids = named.getOrInsertComputed(engine, () => new Set());
+  ids.add(toId(lease, 'lease'));
   if (ids.size > namedMax) ids.delete(ids.values().next().value as bigint);
 }
 

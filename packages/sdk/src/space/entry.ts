@@ -23,13 +23,8 @@ export interface InvalidEntry {
 /** Decodes each key only once, however often a view reads it. */
 export function entryReader<T>(decode: (kv: KeyValue) => Entry<T> | Promise<Entry<T>>): (kv: KeyValue) => Entry<T> | InvalidEntry {
   const known = new WeakMap<KeyValue, Entry<T> | InvalidEntry>();
-  return (kv) => {
-    const before = known.get(kv);
-    if (before !== undefined) return before;
-    const read = readNow(decode, kv);
-    known.set(kv, read);
-    return read;
-  };
+  const read = (kv: KeyValue): Entry<T> | InvalidEntry => readNow(decode, kv);
+  return (kv) => known.getOrInsertComputed(kv, read);
 }
 
 export function isInvalid<T>(read: Entry<T> | InvalidEntry): read is InvalidEntry {

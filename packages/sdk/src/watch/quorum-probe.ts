@@ -73,9 +73,7 @@ export class QuorumProbe {
   #isBatched = false;
 
   static of(engine: Engine): QuorumProbe {
-    const probe = QuorumProbe.#byEngine.get(engine) ?? new QuorumProbe(engine);
-    QuorumProbe.#byEngine.set(engine, probe);
-    return probe;
+    return QuorumProbe.#byEngine.getOrInsertComputed(engine, () => new QuorumProbe(engine));
   }
 
   private constructor(engine: Engine) {

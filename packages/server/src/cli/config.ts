@@ -263,7 +263,7 @@ export function parseCluster(text: string): InitialCluster {
   for (const entry of listOf(text).filter((one) => one !== '')) {
     const equals = entry.indexOf('=');
     const [member, url] = equals < 0 ? [entry, ''] : [entry.slice(0, equals), entry.slice(equals + 1).trim()];
-    urlsByName.set(member, [...(urlsByName.get(member) ?? []), url]);
+    urlsByName.getOrInsert(member, []).push(url);
   }
   return Object.fromEntries(urlsByName);
 }

@@ -101,8 +101,7 @@ export class Passwords {
     if (this.#verified.admits(attempt, addressOf(call))) return true;
     return await new Promise((resolve, reject) => {
       const turn = this.#enqueue(call, () => this.#compareOnce(tried, attempt, call));
-      const alike = this.#alike.get(attempt.digest) ?? new Set();
-      this.#alike.set(attempt.digest, alike.add(resolve));
+      const alike = this.#alike.getOrInsert(attempt.digest, new Set()).add(resolve);
       const leave = (): void => {
         alike.delete(resolve);
         if (alike.size === 0) this.#alike.delete(attempt.digest);

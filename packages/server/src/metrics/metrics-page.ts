@@ -35,8 +35,6 @@ export class MetricsPage {
   }
 
   #family(name: string, help: string, type: string): string[] {
-    const lines = this.#families.get(name) ?? [metricHeader(name, help, type)];
-    this.#families.set(name, lines);
-    return lines;
+    return this.#families.getOrInsertComputed(name, () => [metricHeader(name, help, type)]);
   }
 }

@@ -83,8 +83,7 @@ export class LeaseCheckpoints {
   clear(lease: CountedLease): Promise<void> | undefined {
     this.#due.delete(lease);
     if (!this.#written.has(lease)) return undefined;
-    const clearing = this.#clearings.get(lease) ?? newClearing();
-    this.#clearings.set(lease, clearing);
+    const clearing = this.#clearings.getOrInsertComputed(lease, newClearing);
     this.#arm();
     return clearing.done;
   }

@@ -121,7 +121,7 @@ export class LocalMember {
   async lead(address: string, reports: readonly Report[]): Promise<boolean> {
     const { replica, memberTable, applier, clusterId, memberId } = this.#member;
     const now = this.#member.runtime.monotonic();
-    for (const { id } of memberTable.list()) if (!this.#knownSince.has(id)) this.#knownSince.set(id, now);
+    for (const { id } of memberTable.list()) this.#knownSince.getOrInsert(id, now);
     // A new leader may not have applied the last changes, and a deposed one does not know of them.
     if (replica.isLeader) await afterBarrier(this.#member, () => undefined);
     if (!replica.isLeader) {
@@ -174,7 +174,7 @@ export class LocalMember {
     const isHeard = silentMs < 2 * this.#electionMs;
     const matchIndex = replica.progress().find((progress) => progress.member === id)?.matchIndex ?? 0;
     if (!isHeard || matchIndex < this.#committedBefore) this.#inSyncSince.delete(id);
-    else if (!this.#inSyncSince.has(id)) this.#inSyncSince.set(id, now);
+    else this.#inSyncSince.getOrInsert(id, now);
     const knownMs = now - (this.#knownSince.get(id) ?? now);
     return { ...member, isHeard, silentMs: Math.min(silentMs, knownMs), inSyncMs: now - (this.#inSyncSince.get(id) ?? now) };
   }

@@ -47,8 +47,8 @@ export function seenKeys({ written, created, events }: Evidence): string[] {
 /** Returns the observed changes. */
 export function seenChanges({ written, events }: Evidence): WatchEvent[] {
   const byKey = new Map<string, WatchEvent>();
-  for (const event of events) if (!byKey.has(event.kv.key)) byKey.set(event.kv.key, event);
-  for (const kv of written) if (!byKey.has(kv.key)) byKey.set(kv.key, { type: 'put', kv });
+  for (const event of events) byKey.getOrInsert(event.kv.key, event);
+  for (const kv of written) byKey.getOrInsert(kv.key, { type: 'put', kv });
   return [...byKey.values()];
 }
 

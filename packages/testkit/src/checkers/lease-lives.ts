@@ -29,14 +29,7 @@ interface Life {
  */
 export function checkLeases(history: History, { truth, authorOf, timeline }: Pick<Replay, 'truth' | 'authorOf' | 'timeline'>): Finding[] {
   const lives = new Map<LeaseId, Life>();
-  const lifeOf = (id: LeaseId): Life => {
-    let life = lives.get(id);
-    if (life === undefined) {
-      life = { grants: [], alive: [], gone: [], revokes: [] };
-      lives.set(id, life);
-    }
-    return life;
-  };
+  const lifeOf = (id: LeaseId): Life => lives.getOrInsert(id, { grants: [], alive: [], gone: [], revokes: [] });
   for (const operation of history.operations) note(operation, lifeOf);
   for (let revision = truth.firstRevision + 1; revision <= truth.revision; revision++) {
     const author = authorOf(revision);

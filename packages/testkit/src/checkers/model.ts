@@ -307,9 +307,7 @@ export class EtcdModel {
 
   #attach(kv: KeyValue | undefined): void {
     if (kv?.lease === undefined) return;
-    const keys = this.#leaseKeys.get(kv.lease);
-    if (keys === undefined) this.#leaseKeys.set(kv.lease, new Set([kv.key]));
-    else keys.add(kv.key);
+    this.#leaseKeys.getOrInsertComputed(kv.lease, () => new Set()).add(kv.key);
   }
 
   #detach(kv: KeyValue | undefined): void {

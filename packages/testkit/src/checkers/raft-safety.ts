@@ -141,11 +141,7 @@ export class RaftSafety {
   }
 
   #viewOf(sample: RaftSample): MemberView {
-    let view = this.#members.get(sample.member);
-    if (view === undefined) {
-      view = new MemberView();
-      this.#members.set(sample.member, view);
-    }
+    const view = this.#members.getOrInsertComputed(sample.member, () => new MemberView());
     if (sample.restartedAt !== undefined) view.restart(sample.restartedAt);
     if (sample.term < view.term) {
       this.#find('term-monotonic', `member ${sample.member} went from term ${view.term} back to ${sample.term}`, [showSample(sample)]);

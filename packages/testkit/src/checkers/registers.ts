@@ -42,9 +42,7 @@ export function checkRegisters(history: History): Finding[] {
     const { key, what } = understood;
     const { call, return: returned, outcome } = operation;
     const timed = { call, return: returned, isUnknown: outcome.status === 'unknown', what };
-    const ofKey = byKey.get(key);
-    if (ofKey === undefined) byKey.set(key, [{ operation, timed }]);
-    else ofKey.push({ operation, timed });
+    byKey.getOrInsert(key, []).push({ operation, timed });
   }
   return [...byKey].flatMap(([key, all]) => {
     const calls = withoutUnseen(all);

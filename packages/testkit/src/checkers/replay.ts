@@ -256,7 +256,7 @@ class Replayer {
       const kind =
         author.type === 'operation' ? `${author.operation.outcome.status} ${JSON.stringify(author.operation.request)}` : author.type;
       const signature = `${kind} ${JSON.stringify(changes)}`;
-      if (!bySignature.has(signature)) bySignature.set(signature, { author, changes });
+      bySignature.getOrInsert(signature, { author, changes });
     };
     if (evidence.written.length === 0 && evidence.created.length === 0) this.#offerExpiries(revision, evidence, offer);
     this.#offerOperations(revision, evidence, offer);

@@ -48,9 +48,8 @@ export class UndecidedWrites {
 }
 
 function file(index: Map<string, Operation[]>, place: string, operation: Operation): void {
-  const same = index.get(place);
-  if (same === undefined) index.set(place, [operation]);
-  else if (same.at(-1) !== operation) same.push(operation);
+  const same = index.getOrInsert(place, []);
+  if (same.at(-1) !== operation) same.push(operation);
 }
 
 function* putsOf(request: Request): Generator<Extract<Request, { type: 'put' }>> {

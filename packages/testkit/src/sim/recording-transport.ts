@@ -338,9 +338,7 @@ class KeepAliveRecording implements StreamRecording {
     const { recorder, client, now } = this.#options;
     const { id } = LeaseKeepAliveRequest.decode(bytes);
     const pending = recorder.call(client, now(), { type: 'leaseKeepAlive', id: id.toString() });
-    const waiting = this.#unanswered.get(id);
-    if (waiting === undefined) this.#unanswered.set(id, [pending]);
-    else waiting.push(pending);
+    this.#unanswered.getOrInsert(id, []).push(pending);
   }
 
   received(bytes: Uint8Array): void {

@@ -42,8 +42,7 @@ export class HostNames {
   /** Returns the IP addresses of a host. @throws the system's error, with its `code` */
   async lookUp(host: string): Promise<readonly string[]> {
     if (isIP(host) !== 0) return [host];
-    const name = this.#names.get(host) ?? { isSlow: false };
-    this.#names.set(host, name);
+    const name = this.#names.getOrInsert(host, { isSlow: false });
     name.pending ??= this.#start(host, name);
     const { pending, addresses } = name;
     if (addresses === undefined) return await pending;

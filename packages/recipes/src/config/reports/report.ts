@@ -126,8 +126,7 @@ export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): readon
       problems.push({ code: 'invalid-value', key, message: 'the key is no report of a service: delete it' });
       continue;
     }
-    const report = reports.get(`${environment}/${service}`) ?? { names, versions: [], processes: [] };
-    reports.set(`${environment}/${service}`, report);
+    const report = reports.getOrInsert(`${environment}/${service}`, { names, versions: [], processes: [] });
     if (kind === 'schema') {
       const version = parseOnce(kv, problems, toVersion);
       if (version !== undefined) report.versions.push({ ...version, version: id, key });
@@ -163,16 +162,14 @@ function withMessages<T extends ProcessRecord>(record: T, shown: (message: strin
 }
 
 function parseOnce<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) => T): T | undefined {
-  let known = parsed.get(kv);
-  if (known === undefined) {
+  const known = parsed.getOrInsertComputed(kv, () => {
     const own: Problem[] = [];
     const record = parseRecord(kv, own, (json) => {
       if (isTooDeep(json)) throw new TypeError('the report is nested too deeply');
       return read(json);
     });
-    known = { record, problems: own };
-    parsed.set(kv, known);
-  }
+    return { record, problems: own };
+  });
   problems.push(...known.problems);
   return known.record as T | undefined;
 }

@@ -109,9 +109,7 @@ export class Secrets {
   declaredFor(names: readonly string[]): readonly Declaration[] {
     const id = JSON.stringify(names.slice(0, 2));
     const applies = ({ names: own }: Declaration): boolean => (own.length < 2 ? areRelated(own, names) : (names[1] ?? own[1]) === own[1]);
-    const found = this.#byNames.get(id) ?? this.#declared.filter(applies);
-    this.#byNames.set(id, found);
-    return found;
+    return this.#byNames.getOrInsertComputed(id, () => this.#declared.filter(applies));
   }
 
   /** Returns whether a value in a layer is secret, or contains a secret. */
@@ -121,16 +119,15 @@ export class Secrets {
 
   /** Returns a message about a service without the secret values that the keys have for it or for one of its instances. */
   withoutQuotes(names: readonly string[], message: string): string {
-    const id = JSON.stringify(names);
-    if (!this.#textsByNames.has(id)) {
+    const texts = this.#textsByNames.getOrInsertComputed(JSON.stringify(names), () => {
       const settings = this.#keys.flatMap(({ key, value }) => {
         const own = locate(key)?.place.names;
         return (own && areRelated(own, names) && new Layout(own).settingOf(key, value)) || [];
       });
       const paths = this.declaredFor(names).map(({ path }) => path);
-      this.#textsByNames.set(id, textsOf(secretPartsOf(settings, paths).map(({ value }) => value)));
-    }
-    return withoutQuotes(message, this.#textsByNames.get(id) ?? []);
+      return textsOf(secretPartsOf(settings, paths).map(({ value }) => value));
+    });
+    return withoutQuotes(message, texts);
   }
 
   /** Returns whether the text of any key is secret, or contains a secret. */
@@ -192,7 +189,7 @@ export async function secretsAmong(
   const spaces = new Map<string, Entry[]>([['', []]]);
   for (const entry of entries) {
     const space = entry.key.slice(0, Math.max(0, entry.key.search(/conclave\/(?:config|journal)\/1\//)));
-    if (spaces.get(space)?.push(entry) === undefined) spaces.set(space, [entry]);
+    spaces.getOrInsert(space, []).push(entry);
   }
   const hidden = new Set<Entry>();
   const problems: Problem[] = [];

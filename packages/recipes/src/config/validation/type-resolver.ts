@@ -120,7 +120,7 @@ export class TypeResolver<T> {
         const leaf = leafAt(attempt, pathOf(issue));
         if (leaf === undefined) continue;
         refused.set(leaf.id, leaf);
-        if (hasRightType(issue) && !rightlyTyped.has(leaf.id)) rightlyTyped.set(leaf.id, leaf.nth);
+        if (hasRightType(issue)) rightlyTyped.getOrInsert(leaf.id, leaf.nth);
       }
       moved = [...refused.values()].flatMap((leaf): Leaf[] => {
         const { id, typed, nth } = leaf;

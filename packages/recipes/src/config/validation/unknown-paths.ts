@@ -103,8 +103,7 @@ export function keepsAll(input: unknown, output: unknown): boolean {
 function recording(value: unknown, asked: Map<unknown, Set<string>>): unknown {
   if (Array.isArray(value)) return value.map((item) => recording(item, asked));
   if (!isPlain(value)) return value;
-  const names = asked.get(value) ?? new Set<string>();
-  asked.set(value, names);
+  const names = asked.getOrInsert(value, new Set());
   const note = (name: string | symbol): void => void (typeof name === 'string' && names.add(name));
   return new Proxy(Object.fromEntries(Object.entries(value).map(([name, part]) => [name, recording(part, asked)])), {
     get: (target, name) => {

@@ -27,8 +27,7 @@ export function textsOf(values: readonly unknown[]): string[] {
 
 /** Replaces the quotes of some texts in a message, also those of a part, in another letter case, or in a common encoding. */
 export function withoutQuotes(message: string, texts: readonly string[]): string {
-  const parts = partsByTexts.get(texts) ?? partsOf(texts);
-  partsByTexts.set(texts, parts);
+  const parts = partsByTexts.getOrInsertComputed(texts, partsOf);
   const spans = quotesIn(lowerCase(message), parts);
   let shown = '';
   let from = 0;
@@ -57,8 +56,7 @@ function partsOf(texts: readonly string[]): Parts {
   const add = (text: string, lengthMin: number): void => {
     for (const form of formsOf(text)) {
       const length = Math.min(lengthMin, form.length);
-      const all = parts.byLength.get(length) ?? new Set();
-      parts.byLength.set(length, all);
+      const all = parts.byLength.getOrInsert(length, new Set());
       for (let start = 0; start + length <= form.length; start++) all.add(form.slice(start, start + length));
       for (let end = 1; end < length; end++) parts.beginnings.add(`${form.slice(0, end)}…`);
     }

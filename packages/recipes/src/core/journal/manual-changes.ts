@@ -81,7 +81,7 @@ export async function keysFromFiles(client: Namespace, keys: ImportedKeys, optio
 async function readEvents(client: Namespace, { scope, now, includes }: ImportedKeys, { deadlineMs, signal }: RequestOptions) {
   const eventsByKey = new Map<string, KeyEvent[]>([...now.keys.keys()].filter(includes).map((key) => [key, []]));
   const add = (key: string, event: KeyEvent): void => {
-    if (includes(key) && eventsByKey.get(key)?.push(event) === undefined) eventsByKey.set(key, [event]);
+    if (includes(key)) eventsByKey.getOrInsert(key, []).push(event);
   };
   let oldestRevision = now.revision;
   let hasImport = false;

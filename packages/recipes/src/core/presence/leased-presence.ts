@@ -15,8 +15,7 @@ const tagCounts = new WeakMap<Namespace, number>();
  * that for up to 250 ms.
  */
 export function lendToMarks(client: Namespace, session: Session): () => Promise<void> {
-  const sessions = lenders.get(client) ?? new Set<Session>();
-  lenders.set(client, sessions.add(session));
+  const sessions = lenders.getOrInsert(client, new Set()).add(session);
   const offer = (): void => {
     for (const shared of leases.get(client)?.values() ?? []) shared.borrowIfPossible();
   };
@@ -56,9 +55,8 @@ export class LeasedPresence {
     if (this.#shared !== undefined) return;
     const client = this.#client;
     const ttlSeconds = this.#ttlSeconds;
-    const byTtl = leases.get(client) ?? new Map<number, SharedLease>();
-    const shared = byTtl.get(ttlSeconds) ?? new SharedLease(client, ttlSeconds, () => byTtl.delete(ttlSeconds));
-    leases.set(client, byTtl.set(ttlSeconds, shared));
+    const byTtl = leases.getOrInsert(client, new Map());
+    const shared = byTtl.getOrInsertComputed(ttlSeconds, () => new SharedLease(client, ttlSeconds, () => byTtl.delete(ttlSeconds)));
     this.#shared = shared;
     this.#presence.start();
     shared.add(this.#presence);

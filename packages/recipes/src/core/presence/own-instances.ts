@@ -15,9 +15,7 @@ export const recoveryMs = 10_000;
 const byClient = sharedByCopies('own-instances', new WeakMap<Namespace, Set<OwnInstance>>());
 
 export function ownInstances(client: Namespace): Set<OwnInstance> {
-  const instances = byClient.get(client) ?? new Set();
-  byClient.set(client, instances);
-  return instances;
+  return byClient.getOrInsert(client, new Set());
 }
 
 /** @param reason - failure of the health check, if there is one */

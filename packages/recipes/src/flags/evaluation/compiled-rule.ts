@@ -79,14 +79,13 @@ export class CompiledRule {
   }
 
   static #attemptOf(evaluator: object, scope: 'logic' | 'item'): Attempt {
-    let attempt = ofEvaluators[scope].get(evaluator);
-    try {
-      attempt ??= new CompiledRule(evaluator, scope);
-    } catch (thrown) {
-      attempt = { thrown };
-    }
-    ofEvaluators[scope].set(evaluator, attempt);
-    return attempt;
+    return ofEvaluators[scope].getOrInsertComputed(evaluator, () => {
+      try {
+        return new CompiledRule(evaluator, scope);
+      } catch (thrown) {
+        return { thrown };
+      }
+    });
   }
 
   /** @throws anything that the rule or a getter of the context throws */
@@ -167,8 +166,7 @@ export class CompiledRule {
       }
       case 'in': {
         if (!Array.isArray(given) || !Array.isArray(second) || !isConstantList(second)) return undefined;
-        const values = setsByList.get(second) ?? new Set(second);
-        setsByList.set(second, values);
+        const values = setsByList.getOrInsertComputed(second, () => new Set(second));
         return this.#call((item) => values.has(item[0]), this.#preparedArguments(operator, [first], scope), true);
       }
       case 'var':

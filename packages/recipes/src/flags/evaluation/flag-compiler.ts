@@ -73,8 +73,7 @@ export class FlagCompiler {
     }
     const sources = new Map<string, Source>();
     for (const [name, key] of found.evaluator) {
-      const source = this.#sources.get(key) ?? sourceOf(key);
-      this.#sources.set(key, source);
+      const source = this.#sources.getOrInsertComputed(key, sourceOf);
       if (typeof source === 'string') addIssue(key, source);
       else sources.set(name, source);
     }
@@ -148,9 +147,7 @@ export class FlagCompiler {
   }
 
   #evaluatorsOf(rules: ReadonlyMap<string, unknown>): Evaluators {
-    const evaluators = this.#planned.get(rules) ?? new Evaluators(new Map([...rules].map(([name, rule]) => [name, { rule }])));
-    this.#planned.set(rules, evaluators);
-    return evaluators;
+    return this.#planned.getOrInsertComputed(rules, () => new Evaluators(new Map([...rules].map(([name, rule]) => [name, { rule }]))));
   }
 
   /** @param names - gets the evaluators that the result depends on */

@@ -75,19 +75,14 @@ export function comparedIn(operations: readonly Operation[]): readonly Compared[
     add(right, [left], operator === 'in');
   }
   return all.map(({ attribute, isList, list }) => {
-    const { values, lookalikes } = constantsOf(list);
+    const { values, lookalikes } = constantsByList.getOrInsertComputed(list, constantsOf);
     return { attribute, path: attribute.split('.'), isList, values, lookalikes };
   });
 }
 
 function constantsOf(list: readonly unknown[]): Constants {
-  let constants = constantsByList.get(list);
-  if (constants === undefined) {
-    const values = new Set(list);
-    constants = { values, lookalikes: new Set(list.flatMap(inOtherTypes).filter((one) => !values.has(one))) };
-    constantsByList.set(list, constants);
-  }
-  return constants;
+  const values = new Set(list);
+  return { values, lookalikes: new Set(list.flatMap(inOtherTypes).filter((one) => !values.has(one))) };
 }
 
 /** Returns the text, number, bigint and boolean that are written like a constant. */

@@ -38,14 +38,13 @@ export class Application {
   /** Keeps the first version and the earliest time that any record of the process has. */
   addProcess(identity: ProcessInfo, since: string | null, version: string | null): void {
     const id = processId(identity);
-    const seen = this.processes.get(id) ?? { identity, version, since };
-    this.processes.set(id, seen);
+    const seen = this.processes.getOrInsert(id, { identity, version, since });
     seen.version ??= version ?? identity.applicationVersion ?? null;
     if (since !== null && since < (seen.since ?? '~')) seen.since = since;
   }
 
   addFault(area: Area, fault: Fault): void {
-    if (this.#faults.get(area)?.push(fault) === undefined) this.#faults.set(area, [fault]);
+    this.#faults.getOrInsert(area, []).push(fault);
   }
 
   /** @param isExamined - false if a part of the store could not be examined */

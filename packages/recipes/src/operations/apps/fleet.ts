@@ -70,14 +70,11 @@ export class Fleet {
   }
 
   #noteUse(app: Application, area: Area, name: string): void {
-    const id = `${area} ${name}`;
-    if (this.#users.get(id)?.add(app) === undefined) this.#users.set(id, new Set([app]));
+    this.#users.getOrInsert(`${area} ${name}`, new Set()).add(app);
   }
 
   #named(name: string): Application {
-    const app = this.apps.get(name) ?? new Application(name);
-    this.apps.set(name, app);
-    return app;
+    return this.apps.getOrInsertComputed(name, () => new Application(name));
   }
 
   /** Returns the application of a running process, and lists the process in it. */
@@ -110,8 +107,7 @@ export class Fleet {
       const { process, since, version } = instance;
       const app = process === null ? this.#named(name) : this.#running(process, since, version);
       app.isExpected = true;
-      if (app.services.get(name)?.instances.push(instance) === undefined)
-        app.services.set(name, { name, instances: [instance], isStopped: false });
+      app.services.getOrInsert(name, { name, instances: [], isStopped: false }).instances.push(instance);
       this.#noteUse(app, 'services', name);
     }
   }
@@ -131,8 +127,7 @@ export class Fleet {
     for (const consumer of consumers) {
       if (consumer.process === null) continue;
       const app = this.#running(consumer.process);
-      if (app.queues.get(name)?.consumers.push(consumer) === undefined)
-        app.queues.set(name, { name, waiting, dead, consumers: [consumer] });
+      app.queues.getOrInsert(name, { name, waiting, dead, consumers: [] }).consumers.push(consumer);
       this.#noteUse(app, 'queues', name);
     }
   }
@@ -172,8 +167,7 @@ export class Fleet {
   #addSettings(uses: readonly SettingsUse[]): void {
     const entryOf = (app: Application, { environment, service }: SettingsUse) => {
       const id = JSON.stringify([service, environment]);
-      const entry = app.settings.get(id) ?? { environment, service, processes: 0, refusing: 0 };
-      app.settings.set(id, entry);
+      const entry = app.settings.getOrInsert(id, { environment, service, processes: 0, refusing: 0 });
       this.#noteUse(app, 'settings', service);
       return entry;
     };

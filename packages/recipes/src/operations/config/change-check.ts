@@ -93,7 +93,7 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
   const reports = new Map(reportsIn(proposal.reports, problems).map((report) => [JSON.stringify(report.names), report]));
   for (const { names } of [place, ...after.places].filter((one) => one.names.length >= 2)) {
     const own = names.slice(0, 2) as [string, string];
-    if (!reports.has(JSON.stringify(own))) reports.set(JSON.stringify(own), { names: own, versions: [], processes: [] });
+    reports.getOrInsert(JSON.stringify(own), { names: own, versions: [], processes: [] });
   }
   const denied = problems.filter(({ code }) => code === 'permission-denied').map(({ key }) => key);
   const denial = denied.length === 0 ? undefined : `the user lacks read permission for ${denied.join(', ')}`;
@@ -195,7 +195,7 @@ function variantsOf(
   const found = new Map<string | null, Map<string, Variant>>(samples.length === 0 ? [[null, new Map()]] : []);
   for (const { version, layers, instance: name } of samples) {
     const variant = { layers, names: name !== null && (name === instance || after.has([...names, name])) ? [...names, name] : names };
-    found.set(version, (found.get(version) ?? new Map()).set(JSON.stringify(variant), variant));
+    found.getOrInsert(version, new Map()).set(JSON.stringify(variant), variant);
   }
   return new Map([...found].map(([version, variants]) => [version, [...variants.values()]]));
 }

@@ -33,7 +33,7 @@ export function overridden(layer: LayerContent, { leaves, changed }: Record<'lea
         const isOrdinary = (winner === 'environment' || winner === 'service') && !changedPaths.has(textOf(path));
         if (winner === undefined || isOrdinary) continue;
         const sentence = `${textOf(path)}: ${winner === 'env' ? `the variable ${key}` : `the layer ${winner}`} wins over the file`;
-        if (found.get(sentence)?.push(process) === undefined) found.set(sentence, [process]);
+        found.getOrInsert(sentence, []).push(process);
       }
     }
   const sentences = [...found].map(([sentence, all]) => `${sentence} in ${processNames(all)}: remove that value if the file should apply`);

@@ -141,7 +141,7 @@ function issuesOf(errors: readonly OutputUnit[], value: unknown): readonly Issue
       const branches = new Map<string, OutputUnit[]>();
       for (let next = errors[at + 1]; next?.keywordLocation.startsWith(`${keywordLocation}/`); next = errors[++at + 1]) {
         const [nth = ''] = next.keywordLocation.slice(keywordLocation.length + 1).split('/');
-        branches.set(nth, [...(branches.get(nth) ?? []), next]);
+        branches.getOrInsert(nth, []).push(next);
       }
       issues.push(
         ...ofUnion(

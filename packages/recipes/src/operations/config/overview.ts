@@ -123,7 +123,7 @@ export class Overview {
     const byPath = new Map<string, SettingOrigin[]>();
     for (const setting of settings)
       for (const { path, value } of partsOf(setting.value, setting.path))
-        byPath.set(textOf(path), [this.#originOf(setting, path, value), ...(byPath.get(textOf(path)) ?? [])]);
+        byPath.getOrInsert(textOf(path), []).unshift(this.#originOf(setting, path, value));
     const parts = partsOf(merged(settings), []).map(({ path }) => path);
     const paths = parts.map(textOf);
     const effective = paths.sort().map((path) => {

@@ -20,8 +20,7 @@ export class StoredLayers {
     for (const one of stored.values()) {
       const place = locate(one.key)?.place;
       if (place === undefined) continue;
-      const layer = this.#layers.get(subjectOf(place)) ?? { place, stored: new Map() };
-      this.#layers.set(subjectOf(place), layer);
+      const layer = this.#layers.getOrInsertComputed(subjectOf(place), () => ({ place, stored: new Map() }));
       layer.stored.set(one.key, one);
     }
   }

@@ -133,10 +133,9 @@ export function directoryOf(kvs: readonly KeyValue[], problems: Problem[]): Dire
   const add = ([environment = '', service = '', instance]: readonly (string | null)[]) => {
     const id = JSON.stringify([environment, service]);
     const empty = { settings: 0, instances: [], hasSchema: false, processes: 0, refusing: 0 };
-    const entry = services.get(id) ?? { environment: environment as string, service: service as string, ...empty };
-    services.set(id, entry);
-    environments.set(entry.environment, environments.get(entry.environment) ?? 0);
-    if (typeof instance === 'string') instances.set(entry, (instances.get(entry) ?? new Set()).add(instance));
+    const entry = services.getOrInsert(id, { environment: environment as string, service: service as string, ...empty });
+    environments.getOrInsert(entry.environment, 0);
+    if (typeof instance === 'string') instances.getOrInsert(entry, new Set()).add(instance);
     return entry;
   };
   let sharedSettings = 0;

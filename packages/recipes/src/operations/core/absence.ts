@@ -126,8 +126,7 @@ function ledgersIn(kvs: readonly KeyValue[], listed: readonly Listed[]): Readonl
   for (const { name, markIds = [] } of listed) for (const id of markIds) existing.add(`live/${id} ${name}`);
   const ledgers = new Map<string, Ledger>();
   for (const { kv, name, path } of places) {
-    const ledger = ledgers.get(name) ?? { live: [], dead: [] };
-    ledgers.set(name, ledger);
+    const ledger = ledgers.getOrInsert(name, { live: [], dead: [] });
     const id = /^ledger\/starts\/(.+)/.exec(path)?.[1];
     if (id !== undefined) ledger[existing.has(`live/${id} ${name}`) ? 'live' : 'dead'].push(kv);
     if (path === 'ledger/deaths') ledger.summary = kv;

@@ -26,7 +26,7 @@ export async function laterChanges(
     const { kvs } = await client.list(target, { ...options, revision, keysOnly: true, minCreateRevision: after + 1n });
     for (const { key, createRevision } of kvs) {
       const scope = key.slice(0, key.lastIndexOf('/'));
-      if (scopes.get(scope)?.push(createRevision) === undefined) scopes.set(scope, [createRevision]);
+      scopes.getOrInsert(scope, []).push(createRevision);
     }
   }
   const ascending = (revisions: readonly bigint[]): bigint[] => revisions.toSorted((one, other) => Number(one - other));

@@ -20,7 +20,7 @@ export function entriesBelow<T>(
   const groups = new Map<string, KeyValue[]>();
   for (const kv of kvs) {
     const name = nameBelow(root, kv.key);
-    if (name !== undefined && groups.get(name)?.push(kv) === undefined) groups.set(name, [kv]);
+    if (name !== undefined) groups.getOrInsert(name, []).push(kv);
   }
   const names = [...groups.keys()].sort().slice(0, entriesMax);
   return { entries: names.flatMap((name) => describe(name, groups.get(name) ?? []) ?? []), hasMore: groups.size > entriesMax };

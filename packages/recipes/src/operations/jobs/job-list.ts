@@ -241,7 +241,7 @@ function byName(kvs: readonly KeyValue[], problems: Problem[]): [string, KeyValu
   for (const kv of kvs) {
     const name = nameIn(kv.key);
     if (name === undefined) problems.push({ code: 'invalid-value', key: kv.key, message: 'the key belongs to no job: delete it' });
-    else if (groups.get(name)?.push(kv) === undefined) groups.set(name, [kv]);
+    else groups.getOrInsert(name, []).push(kv);
   }
   return [...groups].sort(([one], [other]) => (one < other ? -1 : 1));
 }

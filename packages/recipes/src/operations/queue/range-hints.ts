@@ -24,16 +24,14 @@ export class RangeHints {
 
   /** Notes the first delayed and dead entries of a queue. */
   counted(name: string, first: Readonly<Record<'delayed' | 'dead', readonly KeyValue[]>>): void {
-    const hints = this.#queues.get(name) ?? { delayed: {}, dead: {} };
-    this.#queues.set(name, hints);
+    const hints = this.#queues.getOrInsert(name, { delayed: {}, dead: {} });
     for (const state of ['delayed', 'dead'] as const) setHint(hints[state], 'head', first[state]);
   }
 
   /** Notes the entries that a page has read. */
   paged(name: string, state: 'delayed' | 'dead', entries: readonly KeyValue[]): void {
     if (entries.length === 0) return;
-    const hints = this.#queues.get(name) ?? { delayed: {}, dead: {} };
-    this.#queues.set(name, hints);
+    const hints = this.#queues.getOrInsert(name, { delayed: {}, dead: {} });
     setHint(hints[state], 'page', entries);
   }
 

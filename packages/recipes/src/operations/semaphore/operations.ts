@@ -184,7 +184,7 @@ export function semaphoreQuery(selection: Selection): ListQuery<Pick<SemaphoreLi
       const byName = new Map<string, KeyValue[]>();
       for (const kv of kvs) {
         const name = nameIn(kv.key) ?? '';
-        if (selection.has(name) && byName.get(name)?.push(kv) === undefined) byName.set(name, [kv]);
+        if (selection.has(name)) byName.getOrInsert(name, []).push(kv);
       }
       return {
         semaphores: [...byName].map(([name, own]) => infoOf(name, own, problems)).sort((one, other) => (one.name < other.name ? -1 : 1)),

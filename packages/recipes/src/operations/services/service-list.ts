@@ -88,11 +88,7 @@ export class ServiceLister {
 
   list(kvs: readonly KeyValue[], problems: Problem[]): ServiceInfo[] {
     const services = new Map<string, Found>();
-    const of = (name: string): Found => {
-      const found = services.get(name) ?? { instances: new Map(), overrides: new Map() };
-      services.set(name, found);
-      return found;
-    };
+    const of = (name: string): Found => services.getOrInsertComputed(name, () => ({ instances: new Map(), overrides: new Map() }));
     const others = [...this.#layouts].map(([name, layout]) => ({ found: of(name), layout, start: layout.prefix(name) }));
     const add = (found: Found, kv: KeyValue, id: string, layout: ServiceLayout): void => {
       const record = this.#once(kv, problems, (own) => readInstance(kv, id, layout, own));
@@ -120,12 +116,10 @@ export class ServiceLister {
   }
 
   #once<Result>(kv: KeyValue, problems: Problem[], read: (problems: Problem[]) => Result): Result {
-    let parsed = this.#parsed.get(kv);
-    if (parsed === undefined) {
+    const parsed = this.#parsed.getOrInsertComputed(kv, () => {
       const own: Problem[] = [];
-      parsed = { record: read(own), problems: own.map((problem) => ({ ...problem, key: withoutLogin(problem.key) })) };
-      this.#parsed.set(kv, parsed);
-    }
+      return { record: read(own), problems: own.map((problem) => ({ ...problem, key: withoutLogin(problem.key) })) };
+    });
     for (const problem of parsed.problems) problems.push(problem);
     return parsed.record as Result;
   }

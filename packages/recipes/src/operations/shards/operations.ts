@@ -146,9 +146,8 @@ function groupOf(
   const byLease = new Map<bigint, Grant[]>();
   for (const kv of kvs) {
     const grant = layout.grantIn(kv);
-    if (grant !== undefined) {
-      if (byLease.get(kv.lease)?.push(grant) === undefined) byLease.set(kv.lease, [grant]);
-    } else if (layout.entryIn(kv) === undefined && kv.key !== layout.turn && !kv.key.startsWith(layout.lists))
+    if (grant !== undefined) byLease.getOrInsert(kv.lease, []).push(grant);
+    else if (layout.entryIn(kv) === undefined && kv.key !== layout.turn && !kv.key.startsWith(layout.lists))
       problems.push({ code: 'invalid-value', key: kv.key, message: 'no member of the group wrote this key, so it is ignored: delete it' });
   }
   const { entries } = layout.rosterIn(kvs);

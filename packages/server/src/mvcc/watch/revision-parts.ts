@@ -30,8 +30,7 @@ export class RevisionParts {
   endPart(): void {
     this.#isOpen = true;
     for (const [subscription, events] of this.#matched) {
-      const blocks = this.#held.get(subscription) ?? [];
-      this.#held.set(subscription, blocks);
+      const blocks = this.#held.getOrInsert(subscription, []);
       for (const block of packEvents(events, subscription.form.prevKv, this.#blockBytes)) blocks.push(block);
     }
     this.#matched.clear();

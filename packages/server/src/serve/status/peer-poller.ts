@@ -40,8 +40,7 @@ export class PeerPoller {
   }
 
   async #answerOf(address: string, isHurried: boolean): Promise<Answer> {
-    const poll = this.#pending.get(address) ?? this.#ask(address);
-    this.#pending.set(address, poll);
+    const poll = this.#pending.getOrInsertComputed(address, () => this.#ask(address));
     const last = isHurried ? this.#silent.get(address) : undefined;
     if (last !== undefined && (await within(this.#host.runtime, hurriedMs, poll)) === undefined) return last;
     this.#pending.delete(address);
