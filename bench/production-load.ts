@@ -40,10 +40,7 @@ async function perform({ work, callers, ms }: ProductionOrder): Promise<Producti
     }
   };
   if (work === 'consume') {
-    let onDone = (): void => undefined;
-    const done = new Promise<void>((resolve) => {
-      onDone = resolve;
-    });
+    const { promise: done, resolve: onDone } = Promise.withResolvers<void>();
     const consumer = await mails.consume(() => void (++count === items && onDone()), { concurrency: callers });
     await done;
     await consumer.close();

@@ -68,10 +68,7 @@ async function perform({ action, items }: QueueOrder): Promise<QueueOutcome> {
     return outcome();
   }
   const seen = new Set<number>();
-  let onDone: (outcome: QueueOutcome) => void = () => undefined;
-  const done = new Promise<QueueOutcome>((resolve) => {
-    onDone = resolve;
-  });
+  const { promise: done, resolve: onDone } = Promise.withResolvers<QueueOutcome>();
   const running = await library.consume(({ order }) => {
     if (seen.add(order).size === items) onDone(outcome());
   });

@@ -20,10 +20,7 @@ export async function openSdk(options: ConnectOptions): Promise<Subject> {
     get: (name, serializable) => client.get(name, { serializable }),
     txn: (name, value) => client.txn().if(key(name).modRevision.equals(1)).else(put(name, value)).commit(),
     async watch(start, onEvent) {
-      let created: () => void = () => undefined;
-      const ready = new Promise<void>((resolve) => {
-        created = resolve;
-      });
+      const { promise: ready, resolve: created } = Promise.withResolvers<void>();
       const subscription = client.watch(prefix(start), { notifyCreated: true }).subscribe({
         next: (event) => (event.type === 'created' ? created() : onEvent()),
       });

@@ -37,10 +37,7 @@ class OurClient implements ComparedClient {
 
   async watch(start: string, startRevision: number | undefined, listener: (event: Event) => void): Promise<Watching> {
     let failure: unknown;
-    let created: () => void = () => undefined;
-    const ready = new Promise<void>((resolve) => {
-      created = resolve;
-    });
+    const { promise: ready, resolve: created } = Promise.withResolvers<void>();
     const from = startRevision === undefined ? {} : { startRevision };
     const subscription = this.#client.watch(prefix(start), { ...from, notifyCreated: true }).subscribe({
       next: (event) => (event.type === 'created' ? created() : listener(plain(event))),

@@ -240,12 +240,10 @@ export class Hub {
   async #readOnce(request: FeedRequest): Promise<void> {
     const id = idOf(request);
     if (this.#sources.has(id)) return;
-    let answer = (): void => undefined;
-    const { source, leave } = this.#join(id, request, () => isLoading(source) || answer());
-    await new Promise<void>((resolve) => {
-      answer = resolve;
-      this.#context.client.runtime.timer(keepingMs, resolve, { background: true });
-    });
+    const answered = Promise.withResolvers<void>();
+    const { source, leave } = this.#join(id, request, () => isLoading(source) || answered.resolve());
+    this.#context.client.runtime.timer(keepingMs, answered.resolve, { background: true });
+    await answered.promise;
     leave();
     // Lets the feed of leaders linger: stopping it after each read would fill its timeline with terms of zero length.
     if (source.listeners.size === 0 && request.name !== 'leaders') source.stop();

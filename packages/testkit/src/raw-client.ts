@@ -65,10 +65,8 @@ export class RawStream<I, O> implements Disposable {
 
   constructor(connection: Connection, method: MethodDescriptor<I, O>, options: CallOptions) {
     this.#method = method;
-    let onEnd: (end: CallEnd) => void = () => {};
-    this.ended = new Promise((resolve) => {
-      onEnd = resolve;
-    });
+    const { promise: ended, resolve: onEnd } = Promise.withResolvers<CallEnd>();
+    this.ended = ended;
     this.#stream = connection.stream(method.path, options, {
       onMessage: (bytes) => {
         try {

@@ -143,9 +143,8 @@ class Hooks {
   readonly #http: HttpAdapterHost;
   readonly #modules: ModulesContainer;
   /** Set when Nest begins its shutdown. Resolves when that has closed the client. */
-  #closedByNest: Promise<void> | undefined;
+  #closedByNest: PromiseWithResolvers<void> | undefined;
   #isAttached = false;
-  #onClosed = (): void => undefined;
 
   constructor(
     conclave: Conclave,
@@ -186,19 +185,19 @@ class Hooks {
   }
 
   async onModuleDestroy(): Promise<void> {
-    this.#closedByNest ??= new Promise((resolve) => (this.#onClosed = resolve));
+    this.#closedByNest ??= Promise.withResolvers();
     await this.#conclave.life?.drain();
   }
 
   async onApplicationShutdown(): Promise<void> {
     await this.#conclave.close();
-    this.#onClosed();
+    this.#closedByNest?.resolve();
   }
 
   /** With `enableShutdownHooks`, Nest shuts down too, and its hooks may use the client. */
   async #closeAfterSignal(): Promise<void> {
     await Promise.all([this.#conclave.life?.drain(), nextTurn()]);
-    await (this.#closedByNest ?? this.#conclave.close());
+    await (this.#closedByNest?.promise ?? this.#conclave.close());
   }
 
   /** Nest destroys global modules last, when others have closed what requests and jobs need. So their hooks wait for the drain. */

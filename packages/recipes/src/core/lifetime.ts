@@ -89,11 +89,9 @@ export class Lifetime {
   close(code: CloseCode = 'cancelled'): Promise<void> {
     if (this.#closed !== undefined) return this.#closed;
     // The promise is stored first, because a listener of the signal may call `close` again.
-    let settle: (closed: Promise<void>) => void = () => undefined;
-    this.#closed = new Promise((resolve) => {
-      settle = resolve;
-    });
-    settle(this.#close(code));
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.#closed = promise;
+    resolve(this.#close(code));
     return this.#closed;
   }
 

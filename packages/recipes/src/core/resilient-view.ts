@@ -111,11 +111,8 @@ export class ResilientView {
       });
     }
     const waiting = new AbortController();
-    let onAnswer = (): void => undefined;
     // A slow schema delays `first`, but is no outage of the store.
-    const answered = new Promise<void>((resolve) => {
-      onAnswer = resolve;
-    });
+    const { promise: answered, resolve: onAnswer } = Promise.withResolvers<void>();
     const first = this.#follow(Number.POSITIVE_INFINITY, onAnswer).catch((error: unknown) => {
       if (lazy !== true && !waiting.signal.aborted && isConclaveError(error, 'client-closed')) throw error;
       void this.#reopen(error);

@@ -153,7 +153,7 @@ describe('middleware', () => {
   });
 
   test('can be asynchronous', async () => {
-    const gate = gateOf();
+    const gate = Promise.withResolvers<void>();
     const { runtime, client, script } = await answering([
       async (_, next) => {
         await gate.promise;
@@ -197,7 +197,7 @@ describe('middleware', () => {
 
   test('logs an error after the call has ended', async () => {
     const told: [unknown, string][] = [];
-    const { promise, resolve } = gateOf();
+    const { promise, resolve } = Promise.withResolvers<void>();
     const { runtime, client } = await scriptedClient({
       log: { ...silent, warn: (fields, message) => told.push([fields, message]) },
       middleware: [
@@ -579,11 +579,3 @@ describe('middleware and streams', () => {
     expect(seen.reports.map(({ code }) => code)).toEqual(['ok', 'refused', 'ok']);
   });
 });
-
-function gateOf(): { promise: Promise<void>; resolve: () => void } {
-  let resolve = (): void => {};
-  const promise = new Promise<void>((settle) => {
-    resolve = settle;
-  });
-  return { promise, resolve };
-}

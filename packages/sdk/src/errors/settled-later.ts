@@ -10,15 +10,13 @@ export function settledLater<T>(begin: (resolve: (value: T) => void, reject: (er
   return new Promise<T>((resolve) => {
     try {
       begin(resolve, (error) => {
-        let start: () => void = nothing;
-        const failing = new Promise<void>((started) => {
-          start = started;
-        }).then(function fail(): never {
+        const started = Promise.withResolvers<void>();
+        const failing = started.promise.then(function fail(): never {
           throw withCaller(error, placeOf(fail));
         });
         // In this order: the step must lead to the awaited promise before it fails.
         resolve(failing);
-        start();
+        started.resolve();
       });
     } catch (error) {
       // An invalid argument may be detected so deep that V8's ten stack frames do not reach the caller.
@@ -38,5 +36,3 @@ function placeOf(step: (...given: never) => unknown): Error {
   Error.stackTraceLimit = stackTraceLimit;
   return place;
 }
-
-function nothing(): void {}

@@ -7,10 +7,7 @@ function mapped(map: (value: number) => string | Promise<string>) {
   const told: string[] = [];
   const heard: unknown[] = [];
   let source: FeedSink<number> | undefined;
-  let end: () => void = () => {};
-  const ended = new Promise<void>((resolve) => {
-    end = resolve;
-  });
+  const { promise: ended, resolve: end } = Promise.withResolvers<void>();
   const open = mappedSource<number, string>((sink) => {
     source = sink;
     return { cancel: () => told.push('cancel'), pause: () => told.push('pause'), resume: () => told.push('resume') };

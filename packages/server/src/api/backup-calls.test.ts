@@ -85,10 +85,8 @@ test('a snapshot waits for its reader, and shows nothing that is written or comp
 
 test('a snapshot has all writes while the backend cannot commit', async () => {
   await using world = await start();
-  let makeRoom = (): void => {};
-  world.disk.room = new Promise((resolve) => {
-    makeRoom = resolve;
-  });
+  const { promise: room, resolve: makeRoom } = Promise.withResolvers<void>();
+  world.disk.room = room;
   await world.put('in the waiting commit');
   await world.runtime.advance(1000);
   await world.put('behind it');

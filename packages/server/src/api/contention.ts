@@ -193,19 +193,16 @@ export class Contention {
   /** Waits for the next events of the keys. Resolves with none if history is compacted: the keys must then be read again. */
   async eventsAfter(revision: number, keys: Init<WatchCreateRequest>): Promise<readonly Event[]> {
     if (this.#call.isCancelled) throw refusal('request-canceled');
-    let deliver: (response: Uint8Array) => void;
-    const delivered = new Promise<Uint8Array>((resolve, reject) => {
-      deliver = resolve;
-      this.#onInterrupt = reject;
-    });
+    const delivered = Promise.withResolvers<Uint8Array>();
+    this.#onInterrupt = delivered.reject;
     const watches = this.#member.watches.open((response) => {
-      deliver(response);
+      delivered.resolve(response);
       return false;
     });
     this.#member.waitingCalls.add(this.#interrupt);
     try {
       watches.create(WatchCreateRequest.create({ ...keys, startRevision: revision + 1 }));
-      const { events } = WatchResponse.decode(await delivered);
+      const { events } = WatchResponse.decode(await delivered.promise);
       this.#member.access.checkRead(this.#caller, this.keys.key, this.keys.rangeEnd);
       return events;
     } finally {

@@ -127,7 +127,8 @@ export interface Supervision {
 /** A member in this process. Call `open` and then `serve`, and `abandon` if either rejects. */
 export class EmbeddedServer implements ConclaveServer {
   readonly name: string;
-  readonly failed: Promise<never>;
+  readonly #failure = Promise.withResolvers<never>();
+  readonly failed: Promise<never> = this.#failure.promise;
   readonly transport: Transport;
   readonly #options: ServerOptions;
   readonly #supervision: Supervision | undefined;
@@ -135,10 +136,8 @@ export class EmbeddedServer implements ConclaveServer {
   readonly #runtime: Runtime;
   readonly #network: Loopback;
   readonly #fatal: Fatal;
-  #rejectFailed: (cause: Error) => void = () => undefined;
   /** Rejects when the member fails or is closed, which ends a start that waits for the others. */
-  readonly #ended: Promise<never>;
-  #rejectEnded: (cause: Error) => void = () => undefined;
+  readonly #ended = Promise.withResolvers<never>();
   #tls: MemberTls | undefined;
   #hasStarted = false;
   #hasFailed = false;
@@ -157,15 +156,9 @@ export class EmbeddedServer implements ConclaveServer {
     this.#network = options.network ?? loopback({ runtime: this.#runtime });
     this.name = firstStartOf(options).name;
     this.transport = () => this.#network.transport(this.name);
-    this.failed = new Promise((_resolve, reject) => {
-      this.#rejectFailed = reject;
-    });
     // Callers need not handle `failed`: without a handler, its rejection would end the process.
     this.failed.catch(() => undefined);
-    this.#ended = new Promise((_resolve, reject) => {
-      this.#rejectEnded = reject;
-    });
-    this.#ended.catch(() => undefined);
+    this.#ended.promise.catch(() => undefined);
     this.#fatal = (cause) => {
       this.#fail(cause);
       throw cause;
@@ -210,7 +203,7 @@ export class EmbeddedServer implements ConclaveServer {
     };
     this.#tls = new MemberTls(this.#runtime, this.#settings, { ...urls, given }, this.#supervision?.certificates);
     // After a disk failure, the work may never settle.
-    return await Promise.race([this.#ended, this.#startMember(this.#tls)]);
+    return await Promise.race([this.#ended.promise, this.#startMember(this.#tls)]);
   }
 
   /** Resolves once a supervised member has reached a quorum and has published itself. Call it before `serve`. */
@@ -231,7 +224,7 @@ export class EmbeddedServer implements ConclaveServer {
 
   /** Resolves once the member serves clients, or `closePort` has prevented that. */
   serve(): Promise<void> {
-    return Promise.race([this.#ended, this.#serve(this.#member!)]);
+    return Promise.race([this.#ended.promise, this.#serve(this.#member!)]);
   }
 
   /** Answers a request for health checks or metrics. Returns undefined until the member listens. */
@@ -310,7 +303,7 @@ export class EmbeddedServer implements ConclaveServer {
   /** Resolves once a linearizable read succeeds. Until the cluster has a quorum, this member could only serve stale data. */
   async #readable({ replica }: RunningMember): Promise<void> {
     for (;;) {
-      const error = await Promise.race([this.#ended, new Promise<Error | undefined>((resolve) => replica.readBarrier(resolve))]);
+      const error = await Promise.race([this.#ended.promise, new Promise<Error | undefined>((resolve) => replica.readBarrier(resolve))]);
       // A member that stands aside fails this read, and must be able to say why.
       if (error === undefined || replica.standsAside) return;
       if (this.#supervision === undefined) this.#runtime.log.warn({ error: error.message }, 'waiting for a leader');
@@ -321,7 +314,7 @@ export class EmbeddedServer implements ConclaveServer {
   #publish(member: RunningMember): Promise<void> {
     const { entryVersion = currentEntryVersion } = this.#options;
     const attributes = { name: this.name, clientUrls: [...this.#clientUrls], entryVersion, serverVersion: conclaveVersion };
-    return publishAttributes(member, { id: member.memberId, ...attributes }, this.#ended);
+    return publishAttributes(member, { id: member.memberId, ...attributes }, this.#ended.promise);
   }
 
   close(): Promise<void> {
@@ -341,7 +334,7 @@ export class EmbeddedServer implements ConclaveServer {
   }
 
   async #close(): Promise<void> {
-    this.#rejectEnded(refusal('server-stopped'));
+    this.#ended.reject(refusal('server-stopped'));
     for (const end of this.#member?.waitingCalls ?? []) end(refusal('server-stopped'));
     await this.#listeners?.close(drainMs);
     this.#stopJobs();
@@ -366,8 +359,8 @@ export class EmbeddedServer implements ConclaveServer {
     this.#stopJobs();
     this.#member?.closePeers().catch(() => undefined);
     this.#listeners?.destroy();
-    this.#rejectFailed(cause);
-    this.#rejectEnded(cause);
+    this.#failure.reject(cause);
+    this.#ended.reject(cause);
   }
 
   #logFailure(err: Error): void {

@@ -544,10 +544,7 @@ describe('mvcc after a snapshot has replaced its history', () => {
     const pin = mvcc.pin(4);
     const parts = mvcc.rangeParts(rangeOf({}), patient);
     await parts.next(40);
-    let begin = (): void => {};
-    const begun = new Promise<void>((resolve) => {
-      begin = resolve;
-    });
+    const { promise: begun, resolve: begin } = Promise.withResolvers<void>();
     const replaced = begun.then(() => replaceBy(other));
     const whileReplaced = interrupted(() => begun);
     const afterwards = interrupted(() => replaced);

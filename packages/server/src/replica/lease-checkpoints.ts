@@ -26,12 +26,6 @@ const longestPauseMs = 300_000;
 /** Leases in one entry, which is applied in one turn. */
 const batchLeases = 1000;
 
-interface Clearing {
-  readonly done: Promise<void>;
-  readonly resolve: () => void;
-  readonly reject: (error: unknown) => void;
-}
-
 /**
  * Writes the lease checkpoints of one term: see "Leases" in DESIGN.md. One entry is under way at a time, so the log has them in the
  * order in which they were decided.
@@ -49,7 +43,7 @@ export class LeaseCheckpoints {
   /** Leases that may have a checkpoint: from its proposal until its clearing is committed. */
   readonly #written: Set<CountedLease> = new Set();
   /** Leases whose renewals wait, including those of the entry under way. */
-  readonly #clearings: Map<CountedLease, Clearing> = new Map();
+  readonly #clearings: Map<CountedLease, PromiseWithResolvers<void>> = new Map();
   #wroteAt: number;
   #isWriting = false;
   #isEnded = false;
@@ -83,9 +77,9 @@ export class LeaseCheckpoints {
   clear(lease: CountedLease): Promise<void> | undefined {
     this.#due.delete(lease);
     if (!this.#written.has(lease)) return undefined;
-    const clearing = this.#clearings.getOrInsertComputed(lease, newClearing);
+    const clearing = this.#clearings.getOrInsertComputed(lease, () => Promise.withResolvers());
     this.#arm();
-    return clearing.done;
+    return clearing.promise;
   }
 
   /** Called when the lease is revoked. */
@@ -152,14 +146,6 @@ export class LeaseCheckpoints {
     this.#isWriting = false;
     this.#arm();
   }
-}
-
-function newClearing(): Clearing {
-  let settle!: Omit<Clearing, 'done'>;
-  const done = new Promise<void>((resolve, reject) => {
-    settle = { resolve, reject };
-  });
-  return { done, resolve: settle.resolve, reject: settle.reject };
 }
 
 function firstOf<T>(items: Iterable<T>, count: number): T[] {

@@ -286,12 +286,7 @@ async function describeCluster(dialling: Dialling, urls: readonly string[]): Pro
 }
 
 async function describeAt({ runtime, credentials, timeouts }: Dialling, address: PeerAddressParts): Promise<ClusterDescription> {
-  let answered: (description: ClusterDescription) => void = () => undefined;
-  let failed: (error: Error) => void = () => undefined;
-  const answer = new Promise<ClusterDescription>((resolve, reject) => {
-    answered = resolve;
-    failed = reject;
-  });
+  const answer = Promise.withResolvers<ClusterDescription>();
   let isWelcome = false;
   const connection: FramedSocket = new FramedSocket({
     socket: dialPeer({ ...address, withinMs: timeouts.dialMs }, credentials, () => {
@@ -300,7 +295,7 @@ async function describeAt({ runtime, credentials, timeouts }: Dialling, address:
     frameBytesMax: handshakeBytesMax,
     onFrame: (body) => {
       if (isWelcome) {
-        answered(readDescription(body));
+        answer.resolve(readDescription(body));
         connection.abandon();
         return;
       }
@@ -309,11 +304,11 @@ async function describeAt({ runtime, credentials, timeouts }: Dialling, address:
       isWelcome = true;
       connection.frameBytesMax = descriptionBytesMax;
     },
-    onEnd: (reason) => failed(new Error(reason + hostNames.describeDelay(address.host))),
+    onEnd: (reason) => answer.reject(new Error(reason + hostNames.describeDelay(address.host))),
   });
   const timer = runtime.timer(timeouts.dialMs, () => connection.cut(`no answer within ${timeouts.dialMs} ms`));
   try {
-    return await answer;
+    return await answer.promise;
   } finally {
     timer.cancel();
   }

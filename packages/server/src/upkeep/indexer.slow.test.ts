@@ -90,10 +90,8 @@ describe('background work in small steps', () => {
     await member.put(100);
     await upgrade({ ...eachStep, generationBytesMax: 1 });
     await member.world.runtime.runUntil(() => stagesOf(member.backend).includes('conversion to 2'));
-    let makeRoom = (): void => {};
-    member.backend.room = new Promise((resolve) => {
-      makeRoom = resolve;
-    });
+    const { promise: room, resolve: makeRoom } = Promise.withResolvers<void>();
+    member.backend.room = room;
     await member.advance(100);
     const timer = vi.spyOn(member.world.runtime, 'timer');
     await member.advance(1_000);

@@ -257,16 +257,13 @@ onEveryTarget('consumers with a durable cursor', (target) => {
         await using faulty = await connect({ endpoints: proxy.address, namespace: target.space });
         const left = Math.floor(random.next() * 12);
         let deliveries = 0;
-        let fall: (() => void) | undefined;
-        const fell = new Promise<void>((resolve) => {
-          fall = resolve;
-        });
+        const { promise: fell, resolve: fall } = Promise.withResolvers<void>();
         const count = counting(faulty);
         proxy.loseResponse(1 + Math.floor(random.next() * 30));
         const done = faulty.consume(prefix('in/'), { cursor: 'cursor' }, async (delivery, signal) => {
           const operations = await count(delivery, signal);
           // Ends the consumer at a random time before, during or after the write.
-          if (++deliveries > left) setTimeout(() => fall?.(), Math.floor(random.next() * 4));
+          if (++deliveries > left) setTimeout(() => fall(), Math.floor(random.next() * 4));
           return operations;
         });
         const ended = done.catch(() => {});

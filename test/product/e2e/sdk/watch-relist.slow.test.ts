@@ -219,10 +219,7 @@ onEveryTarget('watches after a compaction', (target) => {
       await writer.put('a/gone', '1');
       const records = await Promise.all([copyOf(), copyOf(), copyOf({ progressNotify: true })]);
       const slow: string[] = [];
-      let release = (): void => {};
-      const held = new Promise<void>((resolve) => {
-        release = resolve;
-      });
+      const { promise: held, resolve: release } = Promise.withResolvers<void>();
       const loop = (async () => {
         for await (const event of reader.watch(prefix('a/'), { startRevision: 1, bufferedEventsMax: 2, onCompacted: 'relist' })) {
           slow.push(shown(event));

@@ -16,10 +16,7 @@ test('a wait names the process that lags, and a report is back after an outage',
   await using c = await cluster();
   const client = await c.client();
   const { config: ops } = operations(client);
-  let answer = (): void => undefined;
-  const answered = new Promise<void>((resolve) => {
-    answer = resolve;
-  });
+  const { promise: answered, resolve: answer } = Promise.withResolvers<void>();
   const slow = schema.refine(async ({ limit }) => limit === 10 || (await answered) === undefined);
   const first = await c.run(config(await c.client(), 'cart', { schema, report: true, instance: 'quick' }));
   await c.run(config(await c.client(), 'cart', { schema: slow, report: true, instance: 'slow' }));

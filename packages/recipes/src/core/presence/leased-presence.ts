@@ -197,11 +197,9 @@ class SharedLease {
   async #untilEnded(): Promise<void> {
     const { signal } = this.#life;
     for (let lease = this.#lease; lease?.state === 'held' && !signal.aborted; lease = this.#lease) {
-      const signals = [signal, lease.signal];
-      let listeners: (() => void)[] = [];
-      await new Promise((resolve) => {
-        listeners = signals.map((one) => onAbort(one, () => resolve(undefined)));
-      });
+      const ended = Promise.withResolvers<void>();
+      const listeners = [signal, lease.signal].map((one) => onAbort(one, () => ended.resolve()));
+      await ended.promise;
       for (const remove of listeners) remove();
     }
   }

@@ -93,10 +93,7 @@ describe.each(['inline', 'worker'] as const)('write-ahead log on a disk that fil
     try {
       const dir = join(around, 'wal');
       const causes: Error[] = [];
-      let failed = (): void => {};
-      const failure = new Promise<void>((resolve) => {
-        failed = resolve;
-      });
+      const { promise: failure, resolve: failed } = Promise.withResolvers<void>();
       const fatal = (cause: Error): never => {
         causes.push(cause);
         failed();
