@@ -87,8 +87,7 @@ export class ProcessTree {
     this.#home ??= all.find(({ pid }) => pid === this.#starter)?.session;
     const since = all.find(({ pid }) => pid === process.pid)?.startedAt ?? 0;
     const younger = all.filter(({ pid, startedAt }) => startedAt >= since && pid !== process.pid);
-    const children = new Map<number, Entry[]>(younger.map(({ pid }) => [pid, []]));
-    for (const entry of younger) children.get(entry.parent)?.push(entry);
+    const children = Map.groupBy(younger, ({ parent }) => parent);
     const found = new Set(
       younger.filter(
         ({ pid, session, startedAt }) =>

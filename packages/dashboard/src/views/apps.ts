@@ -109,18 +109,14 @@ function withoutAttempts(job: JobInfo): JobInfo {
 }
 
 function holdingRowsOf(holdings: readonly AppHolding[]): HoldingRow[] {
-  const groups = new Map<string, [AppHolding, ...AppHolding[]]>();
-  for (const one of holdings) {
-    const id = `${one.kind} ${one.name}`;
-    if (groups.get(id)?.push(one) === undefined) groups.set(id, [one]);
-  }
+  const groups = Map.groupBy(holdings, ({ kind, name }) => `${kind} ${name}`);
   return [...groups.values()].map((all) => {
     const those = (wanted: boolean) =>
       excerptOf(
         all.filter(({ isWaiting }) => isWaiting === wanted),
         processesPerCell,
       );
-    const [{ kind, name, items }] = all;
+    const { kind, name, items } = all[0] as AppHolding;
     const sum = items === null ? null : all.reduce((total, one) => total + (one.items ?? 0), 0);
     return { kind, name, items: sum, holders: those(false), waiters: those(true) };
   });

@@ -30,7 +30,7 @@ export class GrantLedger {
     const before = this.#lists;
     const lists = new Set(takers.map(({ list }) => list));
     [this.#takers, this.#lists, this.#isPlanned] = [takers, lists, false];
-    if (lists.size === before.size && [...lists].every((list) => before.has(list))) return;
+    if (lists.size === before.size && lists.isSubsetOf(before)) return;
     this.#free.clear();
     for (const { items } of lists) for (const item of items) if (!this.#byItem.has(item)) this.#free.add(item);
   }
@@ -130,8 +130,7 @@ class Cohort {
 }
 
 function cohortsOf(shares: readonly Share[]): Cohort[] {
-  const byList = new Map<ItemList, Share[]>();
-  for (const share of shares) if (byList.get(share.list)?.push(share) === undefined) byList.set(share.list, [share]);
+  const byList = Map.groupBy(shares, ({ list }) => list);
   return [...byList.values()].map((same) => new Cohort(same));
 }
 

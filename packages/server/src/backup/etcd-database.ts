@@ -94,8 +94,7 @@ export class EtcdDatabase {
   }
 
   async #all<T>(bucket: BucketName, decode: (row: Row) => T): Promise<T[]> {
-    const batches: T[][] = [];
-    for await (const batch of this.#decoded(bucket, decode)) batches.push(batch);
+    const batches = await Array.fromAsync(this.#decoded(bucket, decode));
     return batches.flat();
   }
 

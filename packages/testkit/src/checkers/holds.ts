@@ -7,7 +7,7 @@ import type { Finding } from './finding.ts';
  */
 export function checkHolds(holds: readonly Hold[]): Finding[] {
   const findings: Finding[] = [];
-  for (const [name, ofName] of groupBy(holds, (hold) => hold.name)) {
+  for (const [name, ofName] of Map.groupBy(holds, (hold) => hold.name)) {
     const byStart = ofName.toSorted((a, b) => a.from - b.from || a.token - b.token);
     findings.push(...overlaps(name, byStart), ...tokenOrder(name, byStart));
   }
@@ -17,7 +17,7 @@ export function checkHolds(holds: readonly Hold[]): Finding[] {
 /** Checks that a resource accepts no token lower than one that it has seen. */
 export function checkFencing(writes: readonly FencedWrite[]): Finding[] {
   const findings: Finding[] = [];
-  for (const [name, ofName] of groupBy(writes, (write) => write.name)) {
+  for (const [name, ofName] of Map.groupBy(writes, (write) => write.name)) {
     let highest: FencedWrite | undefined;
     for (const write of ofName) {
       if (highest !== undefined && write.token < highest.token) {
@@ -80,13 +80,3 @@ const showHold = ({ name, holder, token, asked, from, until }: Hold): string =>
   `${holder} asked for ${name} at ${asked} ms, held it from ${from} ms to ${until === undefined ? 'the end' : `${until} ms`}, token ${token}`;
 
 const showWrite = ({ name, token, time }: FencedWrite): string => `${time} ms: write to ${name} under token ${token}`;
-
-function groupBy<T>(items: readonly T[], keyOf: (item: T) => string): Map<string, T[]> {
-  const groups = new Map<string, T[]>();
-  for (const item of items) {
-    const group = groups.get(keyOf(item));
-    if (group === undefined) groups.set(keyOf(item), [item]);
-    else group.push(item);
-  }
-  return groups;
-}

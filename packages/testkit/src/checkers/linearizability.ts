@@ -129,11 +129,9 @@ class Search<S, C> {
    * and failed.
    */
   #isNew(place: string): boolean {
-    const before = this.#visited.get(place);
-    if (before?.some((used) => isSubset(used, this.#unknownDone)) === true) return false;
-    const used = new Set(this.#unknownDone);
-    if (before === undefined) this.#visited.set(place, [used]);
-    else before.push(used);
+    const before = this.#visited.getOrInsert(place, []);
+    if (before.some((used) => used.isSubsetOf(this.#unknownDone))) return false;
+    before.push(new Set(this.#unknownDone));
     return true;
   }
 
@@ -195,10 +193,4 @@ class Search<S, C> {
   #call(at: number): TimedCall<C> {
     return this.#calls[at] as TimedCall<C>;
   }
-}
-
-function isSubset(small: ReadonlySet<number>, large: ReadonlySet<number>): boolean {
-  if (small.size > large.size) return false;
-  for (const item of small) if (!large.has(item)) return false;
-  return true;
 }

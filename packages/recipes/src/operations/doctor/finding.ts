@@ -120,11 +120,7 @@ export function checkOf(area: Area, { faults, longWaits = [], summary: content, 
 
 /** Bounds the number and size of the findings of an area. */
 export function findingsOf(area: Area, faults: readonly Fault[]): Finding[] {
-  const kinds = new Map<string, Fault[]>();
-  for (const fault of faults) {
-    const kind = `${fault.severity} ${fault.code}`;
-    if (kinds.get(kind)?.push(fault) === undefined) kinds.set(kind, [fault]);
-  }
+  const kinds = Map.groupBy(faults, ({ severity, code }) => `${severity} ${code}`);
   return [...kinds.values()].flatMap((all) => {
     const rest = all.length > singleMax + 1 ? all.slice(singleMax) : [];
     const findings = all.slice(0, all.length - rest.length).map((fault): Finding => ({ ...fault, area, count: 1 }));
