@@ -1,5 +1,5 @@
 // The same flags and users in the words of each library.
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { type FlagDefinition, rollout } from '@conclave/recipes';
 import { inputs, listOf } from './row.ts';
 
@@ -47,11 +47,7 @@ function usersWith(idOf: (at: number) => string): readonly User[] {
   return JSON.parse(JSON.stringify(users));
 }
 
-const uuidOf = (at: number): string =>
-  createHash('sha256')
-    .update(`${at}`)
-    .digest('hex')
-    .replace(/^(.{8})(.{4})(.{4})(.{4})(.{12}).*/, '$1-$2-$3-$4-$5');
+const uuidOf = (at: number): string => hash('sha256', `${at}`, 'hex').replace(/^(.{8})(.{4})(.{4})(.{4})(.{12}).*/, '$1-$2-$3-$4-$5');
 
 export const users: readonly User[] = usersWith((at) => `user-${at}`);
 const few = listOf(20, (at) => `user-${200 * at}`);

@@ -1,4 +1,4 @@
-import { createHash, timingSafeEqual } from 'node:crypto';
+import { hash, timingSafeEqual } from 'node:crypto';
 import { verdictOf } from '@conclave/sdk/internal';
 import type { Session } from './hub.ts';
 import type { Login, Logins } from './login/logins.ts';
@@ -193,5 +193,5 @@ function matches(given: string | null | undefined, wanted: string): boolean {
 }
 
 function digestOf(text: string): Buffer {
-  return createHash('sha256').update(text).digest();
+  return hash('sha256', text, 'buffer');
 }

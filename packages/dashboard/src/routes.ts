@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { promisify } from 'node:util';
 import { gzip } from 'node:zlib';
 import { type Operations, withoutSecrets } from '@conclave/recipes/operations';
@@ -84,7 +84,7 @@ function pageFiles(): NonNullable<typeof files> {
   const fileOf = async (text: string): Promise<PageFile> => ({
     text,
     compressed: await promisify(gzip)(text, { level: 9 }),
-    digest: createHash('sha256').update(text).digest('hex').slice(0, 12),
+    digest: hash('sha256', text, 'hex').slice(0, 12),
   });
   // scripts/build.mjs writes this module after the types are checked. Unlike a folder of files, applications can bundle it.
   files ??= import('#page' as string).then(async ({ script, style }: Record<'script' | 'style', string>) => ({

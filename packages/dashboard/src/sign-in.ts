@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 
 /**
  * Script that signs in with the token in the link: it sends the token in a header, which earns the cookie, and reloads the page. A suffix
@@ -24,7 +24,7 @@ const script = `(onhashchange = async () => {
 })();`;
 
 /** Source for the content security policy that allows this script alone. */
-export const signInSource: string = `'sha256-${createHash('sha256').update(script).digest('base64')}'`;
+export const signInSource: string = `'sha256-${hash('sha256', script, 'base64')}'`;
 
 /** Returns the refusal of the page. A browser does not send `#token=`, so that no log has it, and only a script can read it. */
 export function signInPage(message: string): Response {

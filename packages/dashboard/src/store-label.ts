@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { invalidOption } from './refusal.ts';
 
 /** Colours that are legible in both themes. */
@@ -37,5 +37,5 @@ function colorOf(name: string): StoreColor {
   const has = (words: string): boolean => new RegExp(`(?<![a-z])(${words})(?![a-z])`, 'i').test(name);
   if (has('staging|stage|stg|(pre|non)[-_ ]?prod(uction)?')) return 'yellow';
   if (has('production|prod|prd|live')) return 'red';
-  return calmColors[createHash('sha256').update(name).digest().readUInt32BE() % calmColors.length] as StoreColor;
+  return calmColors[hash('sha256', name, 'buffer').readUInt32BE() % calmColors.length] as StoreColor;
 }

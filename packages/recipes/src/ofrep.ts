@@ -1,6 +1,6 @@
 /** OpenFeature's remote evaluation protocol (OFREP), with which browsers and apps get the flags of one user. */
 
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { verdictOf } from '@conclave/sdk/internal';
 import { invalidArgument } from './core/errors.ts';
@@ -166,9 +166,7 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
       return json(details.errorCode === undefined ? 200 : 400, toResult(key, details));
     }
     const all = json(200, { flags: results.map(([name, details]) => toResult(name, details)) });
-    const etag = `"${createHash('sha256')
-      .update(all.text ?? '')
-      .digest('base64url')}"`;
+    const etag = `"${hash('sha256', all.text ?? '', 'base64url')}"`;
     // A proxy that compresses the answer may have made the tag weak.
     if (call.header('if-none-match')?.includes(etag)) return { status: 304, headers: Object.assign(headers, { etag }), text: undefined };
     all.headers['etag'] = etag;

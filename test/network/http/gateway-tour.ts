@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import type { RequestOptions } from 'node:http';
 import { eventually, freePort } from '@conclave/testkit';
 import { ask, base64, linesOf, open } from './http-client.ts';
@@ -166,7 +166,7 @@ async function maintenance(tour: Tour): Promise<void> {
   const { status, body } = await ask(tour.urlOf('maintenance/snapshot'), {});
   const lines = body.trimEnd().split('\n');
   const file = Buffer.concat(lines.map((line) => Buffer.from(JSON.parse(line).result?.blob ?? '', 'base64')));
-  const isIntact = createHash('sha256').update(file.subarray(0, -32)).digest().equals(file.subarray(-32));
+  const isIntact = hash('sha256', file.subarray(0, -32), 'buffer').equals(file.subarray(-32));
   tour.note('maintenance/snapshot', `${status} ${isIntact ? 'ends with its checksum' : 'is damaged'}`);
 }
 

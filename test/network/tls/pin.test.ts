@@ -1,5 +1,5 @@
 // Tests of the SDK's option `tls.pin`, through a proxy that ends TLS with any chain in front of a real server.
-import { createHash, X509Certificate } from 'node:crypto';
+import { hash, X509Certificate } from 'node:crypto';
 import { once } from 'node:events';
 import { type AddressInfo, connect as connectPlainly, type Socket } from 'node:net';
 import { createServer } from 'node:tls';
@@ -22,7 +22,7 @@ afterEach(() => void vi.unstubAllEnvs());
 
 function pinOf({ pem }: CertificateAuthority): string {
   const key = new X509Certificate(pem).publicKey.export({ type: 'spki', format: 'der' });
-  return createHash('sha256').update(key).digest('base64url');
+  return hash('sha256', key, 'base64url');
 }
 
 function chain({ cert, key }: IssuedCertificate, ...issuers: readonly string[]): IssuedCertificate {

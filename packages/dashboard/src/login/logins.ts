@@ -1,4 +1,4 @@
-import { createHash, randomBytes } from 'node:crypto';
+import { hash, randomBytes } from 'node:crypto';
 import { setMaxListeners } from 'node:events';
 import type { Client, PasswordCredentials } from '@conclave/sdk';
 import { badRequest, Refusal } from '../refusal.ts';
@@ -112,5 +112,5 @@ function isText(given: unknown): given is string {
 }
 
 function digestOf(text: string): string {
-  return createHash('sha256').update(text).digest('base64');
+  return hash('sha256', text, 'base64');
 }

@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { type Figures, type Row, sampleMs } from './sources.ts';
 
 /** Points of a chart, oldest first. Null stands for a figure that is not known. */
@@ -62,5 +62,5 @@ export class LastHour {
 }
 
 function idOf(label: string): number {
-  return createHash('sha256').update(label).digest().readUIntBE(0, 6);
+  return hash('sha256', label, 'buffer').readUIntBE(0, 6);
 }

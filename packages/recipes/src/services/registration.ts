@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { ConclaveError, type Feed, isConclaveError, isRetryable, type Namespace, type RequestOptions, type Session } from '@conclave/sdk';
 import { LiveValue, Overdue, onAbort, sleep, withCaller } from '@conclave/sdk/internal';
 import { beforeClose } from '../core/closing.ts';
@@ -104,7 +104,7 @@ export class Registration implements AsyncDisposable {
     });
     // The successor of a session gets the same tag. The id itself may contain a password.
     this.#presence = new Presence(client, presenceKeysOf('service', service), {
-      tag: createHash('sha256').update(withoutLogin(id)).digest('hex').slice(0, 8),
+      tag: hash('sha256', withoutLogin(id), 'hex').slice(0, 8),
     });
     if (session !== undefined) this.#life.defer(this.#presence.follow(session));
     this.#endLending = session !== undefined && init.ownsSession ? lendToMarks(client, session) : undefined;

@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { hasLoneSurrogate } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 
@@ -38,7 +38,7 @@ export function toItemList(given: ShardItems): ItemList {
   const text = JSON.stringify([...items].sort());
   if (Buffer.byteLength(text) > textBytesMax)
     throw invalidArgument(`the items of a group have at most ${textBytesMax} bytes as JSON: use shorter names, or fewer`);
-  return { items, text, digest: createHash('sha256').update(text).digest('hex').slice(0, 24) };
+  return { items, text, digest: hash('sha256', text, 'hex').slice(0, 24) };
 }
 
 /** Returns the list that another member has published, or undefined if the text is not the list with this digest. */

@@ -1,6 +1,6 @@
 /** Keys of a lock that belongs to an owner. See "Locks of an owner" in DESIGN.md. */
 
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import {
   type Comparison,
   ConclaveError,
@@ -42,7 +42,7 @@ export class OwnerClaim {
     this.queues = queues;
     this.owner = owner;
     const names = queues.map((queue) => fullName(client, queue)).sort();
-    this.#names = createHash('sha256').update(JSON.stringify(names)).digest('base64url').slice(0, 16);
+    this.#names = hash('sha256', JSON.stringify(names), 'base64url').slice(0, 16);
   }
 
   /** Returns the value of a key that waits. */

@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { Maintenance, MemberListResponse, MoveLeaderRequest, SnapshotResponse, StatusResponse } from '@conclave/protocol';
 import { isConclaveError, type SnapshotProgress } from '@conclave/sdk';
 import { type ScriptedClient, type ScriptedStream, scriptedClient } from '@conclave/testkit';
@@ -78,7 +78,7 @@ test.each([-1, 2 ** 53, 2n ** 64n])('rejects %d as a member id', async (id) => {
 
 describe('snapshots', () => {
   const data = new Uint8Array(1_000).map((_, at) => at);
-  const checksum = new Uint8Array(createHash('sha256').update(data).digest());
+  const checksum = new Uint8Array(hash('sha256', data, 'buffer'));
 
   /** Reads a snapshot that arrives in these blobs. */
   async function read(

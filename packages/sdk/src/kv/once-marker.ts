@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import {
   Compare_CompareTarget as CompareTarget,
   type Init,
@@ -122,10 +122,7 @@ export function branchOf(request: Init<TxnRequest>, didSucceed: boolean): readon
  * repeats it has other leases.
  */
 function fingerprintOf(request: Init<TxnRequest>): string {
-  return createHash('sha256')
-    .update(TxnRequest.encode(withoutLeases(request)))
-    .digest('hex')
-    .slice(0, 32);
+  return hash('sha256', TxnRequest.encode(withoutLeases(request)), 'hex').slice(0, 32);
 }
 
 function withoutLeases({ compare, success = [], failure = [] }: Init<TxnRequest>): Init<TxnRequest> {

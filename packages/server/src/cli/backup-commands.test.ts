@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
@@ -34,7 +34,7 @@ function saved(bytes: Uint8Array | string): string {
 }
 
 function withChecksum(database: Buffer): Buffer {
-  return Buffer.concat([database, createHash('sha256').update(database).digest()]);
+  return Buffer.concat([database, hash('sha256', database, 'buffer')]);
 }
 
 function replaced(text: string, by: string): Buffer {

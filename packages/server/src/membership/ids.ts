@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 
 /**
  * Ids of members and clusters, computed as in etcd. They are computed once, when a member is created, and then stored: changed
@@ -41,5 +41,5 @@ export function restoredClusterIdOf(foundersClusterId: bigint, backupHash: numbe
 }
 
 function firstBytes(data: string | Uint8Array): bigint {
-  return createHash('sha1').update(data).digest().readBigUInt64BE(0);
+  return hash('sha1', data, 'buffer').readBigUInt64BE(0);
 }

@@ -1,5 +1,5 @@
 /** Decides what a machine does about its own data: found, join, wait, or set it aside. See DESIGN.md for the reasons. */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { shellWord } from '@conclave/wire/internal/text';
 import { type FoundingConfig, foundersOf } from '../membership/founders.ts';
 import { memberIdOf } from '../membership/ids.ts';
@@ -413,7 +413,7 @@ function isFoundedBy({ founders }: MemberReport, token: string | undefined): boo
 
 function tokenOf(founders: FoundingRecord): string {
   const lines = Object.entries(founders).map(([address, diskId]) => `${address} ${diskId}\n`);
-  return createHash('sha256').update(lines.sort().join('')).digest('hex');
+  return hash('sha256', lines.sort().join(''), 'hex');
 }
 
 const spent: Decision = {

@@ -1,5 +1,5 @@
 // Also the entry `@conclave/server/internal/certificate`, for `conclave certs`. It is no API. Its libraries are slow to load.
-import { createHash, createPublicKey, generateKeyPairSync, type KeyObject, randomBytes, sign, X509Certificate } from 'node:crypto';
+import { createPublicKey, generateKeyPairSync, hash, type KeyObject, randomBytes, sign, X509Certificate } from 'node:crypto';
 import { isIP } from 'node:net';
 import { AsnConvert, OctetString } from '@peculiar/asn1-schema';
 import * as x509 from '@peculiar/asn1-x509';
@@ -55,10 +55,7 @@ export function issueCertificate(request: CertificateRequest): { readonly cert: 
     validity: new x509.Validity({ notBefore: wholeSecondOf(notBefore), notAfter: wholeSecondOf(notAfter) }),
     subjectPublicKeyInfo: AsnConvert.parse(publicKey, x509.SubjectPublicKeyInfo),
     extensions: new x509.Extensions([
-      extension(
-        x509.id_ce_subjectKeyIdentifier,
-        new x509.SubjectKeyIdentifier(createHash('sha256').update(publicKey).digest().subarray(0, 20)),
-      ),
+      extension(x509.id_ce_subjectKeyIdentifier, new x509.SubjectKeyIdentifier(hash('sha256', publicKey, 'buffer').subarray(0, 20))),
       ...(request.isAuthority === true ? authorityExtensions() : leafExtensions(request)),
       ...issuerExtensions(issuer),
     ]),

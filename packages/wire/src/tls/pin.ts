@@ -1,11 +1,9 @@
-import { createHash, X509Certificate } from 'node:crypto';
+import { hash, X509Certificate } from 'node:crypto';
 import type { DetailedPeerCertificate, TLSSocket } from 'node:tls';
 
 /** Returns the pin of a certificate's key: the SHA-256 of its SubjectPublicKeyInfo, in base64url. */
 export function pinOf({ publicKey }: X509Certificate): string {
-  return createHash('sha256')
-    .update(publicKey.export({ type: 'spki', format: 'der' }))
-    .digest('base64url');
+  return hash('sha256', publicKey.export({ type: 'spki', format: 'der' }), 'base64url');
 }
 
 export function isPin(value: unknown): boolean {

@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import type { SnapshotResponse } from '@conclave/protocol';
 import type { Case } from '../case.ts';
 import { type Context, methods } from '../context.ts';
@@ -28,7 +28,7 @@ export const backupCases: readonly Case[] = [
       for (const [at, { header, remainingBytes }] of parts.entries()) {
         assert.deepEqual([header, remainingBytes], [undefined, Math.max(0, database.length - (at + 1) * 32_768)]);
       }
-      assert.deepEqual([last?.remainingBytes, Buffer.from(last?.blob ?? [])], [0, createHash('sha256').update(database).digest()]);
+      assert.deepEqual([last?.remainingBytes, Buffer.from(last?.blob ?? [])], [0, hash('sha256', database, 'buffer')]);
     },
   },
   {

@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { allKeys, type Client, type KeyValue } from '@conclave/sdk';
 
 /** Content of a store as clients see it, as text that can be compared and saved. */
@@ -58,5 +58,5 @@ export function rowOf({ keyBytes, valueBytes, createRevision, modRevision, versi
 /** Returns one character for each byte, or the length and a checksum for long values. */
 function textOf(bytes: Uint8Array): string {
   if (bytes.length <= 64) return Buffer.from(bytes).toString('latin1');
-  return `${bytes.length} bytes ${createHash('sha256').update(bytes).digest('hex').slice(0, 16)}`;
+  return `${bytes.length} bytes ${hash('sha256', bytes, 'hex').slice(0, 16)}`;
 }

@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import {
   get,
   isConclaveError,
@@ -233,10 +233,7 @@ export class Reporter {
     await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
     const description = this.#describe();
     // A default report must not replace a full one with the same schema.
-    const version = createHash('sha256')
-      .update(JSON.stringify(isBare ? [description.schema] : description.schema))
-      .digest('hex')
-      .slice(0, 16);
+    const version = hash('sha256', JSON.stringify(isBare ? [description.schema] : description.schema), 'hex').slice(0, 16);
     const record = (): string => {
       const trials = { hasTrials: !isBare, trial: this.#participant.answer, isClosing: this.#service.isClosing || undefined };
       return JSON.stringify({ ...processOf(client), instance: names[2], version, since, ...this.#acceptance, ...trials });

@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { join } from 'node:path';
 import { hasCode } from '../../bind.ts';
 import type { Disk } from '../../storage/disk.ts';
@@ -207,10 +207,7 @@ export class StateFile {
 }
 
 function checksumOf(state: ServeState, version: unknown = format): string {
-  return createHash('sha256')
-    .update(JSON.stringify([version, state]))
-    .digest('hex')
-    .slice(0, 16);
+  return hash('sha256', JSON.stringify([version, state]), 'hex').slice(0, 16);
 }
 
 function unlessMissing(error: unknown): undefined {

@@ -1,4 +1,4 @@
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { readInt32 } from './bytes.ts';
 
 /**
@@ -22,7 +22,7 @@ export const filedKeyBytes: number = plainKeyBytesMax + digestBytes + 1;
 /** Reduces a long key to 32 bytes. A parameter only so that tests can make keys collide. */
 export type Digest = (key: Uint8Array) => Uint8Array;
 
-export const sha256: Digest = (key) => createHash('sha256').update(key).digest();
+export const sha256: Digest = (key) => hash('sha256', key, 'buffer');
 
 /** Returns the filed form of a long key, with slot 0. */
 export function filedKey(key: Uint8Array, digest: Digest): Uint8Array {
