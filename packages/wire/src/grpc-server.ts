@@ -334,7 +334,8 @@ class GrpcServerStream implements ServerStream, MemoryHolder {
     this.#ended = true;
     this.#deadlineTimer?.cancel();
     this.#server.ended(this);
-    this.#call.sendStatus({ code, details: wellFormed(message), metadata: this.#trailers ?? null });
+    // Lone surrogates cannot be percent-encoded.
+    this.#call.sendStatus({ code, details: message.toWellFormed(), metadata: this.#trailers ?? null });
   }
 
   pause(): void {
@@ -457,9 +458,4 @@ class GrpcServerStream implements ServerStream, MemoryHolder {
     this.#wantsDrain = false;
     this.#drainListener?.();
   }
-}
-
-/** Replaces lone surrogates, which cannot be percent-encoded. */
-function wellFormed(text: string): string {
-  return /[\ud800-\udfff]/.test(text) ? Buffer.from(text).toString() : text;
 }

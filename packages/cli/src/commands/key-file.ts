@@ -66,7 +66,7 @@ function bytesIn(fields: Readonly<Record<string, unknown>>, name: string, fault:
   const text = fields[name];
   const base64 = fields[`${name}Base64`];
   if (typeof text === 'string' && base64 === undefined) {
-    if (/\p{Cs}/u.test(text)) throw fault(`"${name}" is not valid Unicode: use "${name}Base64"`);
+    if (!text.isWellFormed()) throw fault(`"${name}" is not valid Unicode: use "${name}Base64"`);
     return Buffer.from(text);
   }
   if (typeof base64 !== 'string' || text !== undefined) throw fault(`expected either "${name}" or "${name}Base64", with a text in quotes`);

@@ -108,7 +108,7 @@ export function loggedOut(): Refusal {
 }
 
 function isText(given: unknown): given is string {
-  return typeof given === 'string' && given !== '' && given.length <= textCharactersMax && !/\p{Cs}/u.test(given);
+  return typeof given === 'string' && given !== '' && given.length <= textCharactersMax && given.isWellFormed();
 }
 
 function digestOf(text: string): string {
