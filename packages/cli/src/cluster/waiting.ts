@@ -43,11 +43,9 @@ export async function whileShowing<T>(cli: Context, activity: string, work: Prom
     timer = runtime.timer(250, tick);
   };
   let timer = runtime.timer(0, tick);
-  try {
-    return await work;
-  } finally {
-    timer.cancel();
-  }
+  using cleanup = new DisposableStack();
+  cleanup.defer(() => timer.cancel());
+  return await work;
 }
 
 /** Shows a list that the store cannot watch. With `--watch` it is read once a second, and an outage does not end that. */

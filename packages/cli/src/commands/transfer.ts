@@ -105,7 +105,7 @@ export const importKeys: Command<{ file: string; keepExisting?: boolean }> = {
   arguments: { '<file>': 'File of "conclave export", or - for the standard input' },
   options: { '--keep-existing': 'Write only the keys that the store lacks', ...confirmOptions },
   async run({ file, keepExisting = false }, cli) {
-    const handle = await openInput(file, cli);
+    await using handle = await openInput(file, cli);
     try {
       const name = file === '-' ? 'the input' : file;
       const pairs = () => pairsIn(chunksOf(handle, cli.signal), name);
@@ -123,8 +123,6 @@ export const importKeys: Command<{ file: string; keepExisting?: boolean }> = {
       cli.show(done, `Added ${count(done.added, 'key')}, replaced ${done.changed}, and left ${done.unchanged} as they were.`);
     } catch (error) {
       throw cli.signal.aborted && !(error instanceof Failure) ? new Interruption('nothing was written') : error;
-    } finally {
-      await handle.close();
     }
   },
 };

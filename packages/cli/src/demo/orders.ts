@@ -24,17 +24,13 @@ export async function warmUp({ client, name }: ShopProcess): Promise<void> {
 /** Closes the books in steps, each of which all processes for payments finish before the next begins. */
 export function closeBooks({ client, name, repeat }: ShopProcess): void {
   repeat(1_000, async () => {
-    const step = await barrier(client, 'close-books', { parties: countOf('payments'), participant: name, ttlSeconds });
-    try {
-      for (;;) {
-        await pause(client, 3_000 + client.runtime.random() * 12_000);
-        // The other process comes back after a kill, so the next wait is for its replacement.
-        await step.wait().catch((error: unknown) => {
-          if (!isConclaveError(error, 'participant-lost')) throw error;
-        });
-      }
-    } finally {
-      await step.close();
+    await using step = await barrier(client, 'close-books', { parties: countOf('payments'), participant: name, ttlSeconds });
+    for (;;) {
+      await pause(client, 3_000 + client.runtime.random() * 12_000);
+      // The other process comes back after a kill, so the next wait is for its replacement.
+      await step.wait().catch((error: unknown) => {
+        if (!isConclaveError(error, 'participant-lost')) throw error;
+      });
     }
   });
 }

@@ -40,27 +40,24 @@ export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Wat
   const redraw = (): void => {
     if (last !== undefined) terminal.redraw([notices(last).map((notice) => line(tinted('warn', 'warning: '), notice)), list.view(last)]);
   };
+  using cleanup = new DisposableStack();
   // Keeps the ages current.
-  const clock = isRedrawn ? setInterval(redraw, 1_000) : undefined;
-  try {
-    for await (const whole of cli.results(list.watch())) {
-      // A script would take the areas that are still being read for skipped ones.
-      if (!isRedrawn && 'isPending' in whole && whole.isPending === true) continue;
-      const result = list.select?.(whole) ?? whole;
-      const earlier = last;
-      last = result;
-      if (isRedrawn) {
-        redraw();
-        continue;
-      }
-      if (options.json === true) terminal.printJson(result, 'line');
-      else await printChanges(list.view(result));
-      const known = notices(earlier ?? {});
-      for (const notice of notices(result)) if (!known.includes(notice)) terminal.warn(notice);
-      if (earlier?.isSynced === false && result.isSynced === true) terminal.say('The store answers again.');
+  if (isRedrawn) cleanup.adopt(setInterval(redraw, 1_000), clearInterval);
+  for await (const whole of cli.results(list.watch())) {
+    // A script would take the areas that are still being read for skipped ones.
+    if (!isRedrawn && 'isPending' in whole && whole.isPending === true) continue;
+    const result = list.select?.(whole) ?? whole;
+    const earlier = last;
+    last = result;
+    if (isRedrawn) {
+      redraw();
+      continue;
     }
-  } finally {
-    clearInterval(clock);
+    if (options.json === true) terminal.printJson(result, 'line');
+    else await printChanges(list.view(result));
+    const known = notices(earlier ?? {});
+    for (const notice of notices(result)) if (!known.includes(notice)) terminal.warn(notice);
+    if (earlier?.isSynced === false && result.isSynced === true) terminal.say('The store answers again.');
   }
   return last;
 }
