@@ -1,7 +1,7 @@
 // `npm run bench -- failover`: measures what applications with default options feel while one member of three is sick. Needs Linux,
 // gcc, and strace to slow the disk of etcd.
 import { fork } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import type { EtcdLine } from '@conclave/testkit';
 import { median } from './figures.ts';
 import { judgeTime } from './floors.ts';
@@ -113,7 +113,7 @@ function judge({ who, kind, aimMs: lockAimMs, ratioMax }: Fault, ours: readonly 
 function measure(kind: 'conclave' | 'etcd', fault: Fault, options: Options): Promise<Round[]> {
   // Runs the built packages, as users do, instead of the sources.
   const execArgv = process.execArgv.filter((flag) => !flag.startsWith('--conditions'));
-  const child = fork(fileURLToPath(new URL('./failover-load.ts', import.meta.url)), [JSON.stringify([kind, fault, options])], { execArgv });
+  const child = fork(join(import.meta.dirname, 'failover-load.ts'), [JSON.stringify([kind, fault, options])], { execArgv });
   return new Promise((resolve, reject) => {
     child.once('message', (rounds) => resolve(rounds as Round[]));
     child.once('close', () => reject(new Error(`${fault.who} ${fault.kind}: the rounds on ${kind} have failed, as printed above`)));

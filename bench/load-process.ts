@@ -1,6 +1,6 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import type { SubjectName } from './subjects.ts';
 import type { Load, Order, Outcome } from './workload.ts';
 
@@ -15,7 +15,7 @@ export class LoadProcess implements Load {
   static async start(subject: SubjectName, address: string): Promise<LoadProcess> {
     // Runs the built packages, as users do, instead of the sources.
     const execArgv = process.execArgv.filter((flag) => !flag.startsWith('--conditions'));
-    const child = fork(fileURLToPath(new URL('./load.ts', import.meta.url)), [subject, address], { execArgv });
+    const child = fork(join(import.meta.dirname, 'load.ts'), [subject, address], { execArgv });
     const [message] = (await once(child, 'message')) as [{ ready?: boolean }];
     if (message.ready !== true) throw new Error(`the process of client ${subject} did not start`);
     return new LoadProcess(child);

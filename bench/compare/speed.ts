@@ -1,5 +1,5 @@
 import { execFile } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { type Client, put } from '@conclave/sdk';
 import { median } from '../figures.ts';
@@ -136,7 +136,7 @@ async function delivery(address: string, direct: Client): Promise<Comparison> {
 
 /** Measures the import of the built packages, as installed by users. */
 async function imports(): Promise<Comparison> {
-  const cwd = fileURLToPath(new URL('../../packages/recipes', import.meta.url));
+  const cwd = join(import.meta.dirname, '../../packages/recipes');
   const time = async (module: string): Promise<number> => {
     const startedAt = performance.now();
     await run(process.execPath, ['--input-type=module', '--eval', module === '' ? '' : `import ${JSON.stringify(module)}`], { cwd });

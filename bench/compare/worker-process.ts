@@ -1,9 +1,9 @@
 import { execFile, spawn } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { promisify } from 'node:util';
 import type { ClientName } from './compared.ts';
 
-const file = fileURLToPath(new URL('./worker.ts', import.meta.url));
+const file = join(import.meta.dirname, 'worker.ts');
 
 /** Runs a task with a client in a separate process, and returns its result. */
 export async function runWorker<T>(what: string, name: ClientName, address: string, args: readonly string[]): Promise<T> {

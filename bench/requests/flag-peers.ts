@@ -4,7 +4,6 @@ import { once } from 'node:events';
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import type { FlagCase, Test } from './flag-cases.ts';
 import type { Call } from './row.ts';
 
@@ -13,7 +12,7 @@ const dependencies = {
   '@growthbook/growthbook': '2.2.0',
   '@launchdarkly/node-server-sdk': '9.13.7',
 };
-const folder = fileURLToPath(new URL(`../../.cache/flag-peers-${Object.values(dependencies).join('-')}`, import.meta.url));
+const folder = join(import.meta.dirname, `../../.cache/flag-peers-${Object.values(dependencies).join('-')}`);
 const load = createRequire(join(folder, 'package.json'));
 
 /** Installs the peers outside the project's own dependencies, unless that was done before. */

@@ -1,6 +1,6 @@
 // `npm run bench -- requests`: times what a service pays in each request, and prints the table of docs/reference/performance.md.
 // `--rows flags` runs only the flags beside their peers, and `--rows others` only the rest.
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { median, medianRatio } from '../figures.ts';
 import { forkLoad, launchServerOf, perform } from '../peers.ts';
 import { installPeers } from './flag-peers.ts';
@@ -17,7 +17,7 @@ export async function benchRequests(timing: Timing, rows: string | undefined): P
   const wanted = rows?.split(',') ?? groups;
   if (!wanted.every((group) => groups.includes(group))) throw new Error(`unknown rows: ${rows}. Rows: ${groups.join(', ')}`);
   if (wanted.includes('flags')) installPeers();
-  await using server = await launchServerOf(fileURLToPath(new URL('../..', import.meta.url)));
+  await using server = await launchServerOf(join(import.meta.dirname, '../..'));
   console.log('| ns per call | Conclave | beside | its ns | ratio |\n|---|---|---|---|---|');
   const all: Timed[] = [];
   for (const group of wanted) {

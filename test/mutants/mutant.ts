@@ -1,5 +1,5 @@
 import { readFileSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 
 /** Change of a source file. `find` must occur exactly once in it. */
 export interface Edit {
@@ -39,7 +39,7 @@ export const simulated = (seeds: number): Finder => ({ file: 'test/mutants/sim.f
 /** Simulation in which the clients use a recipe of the kit. */
 export const simulatedWith = (recipe: string, seeds: number): Finder => ({ ...simulated(seeds), environment: { RECIPE: recipe } });
 
-export const root: string = fileURLToPath(new URL('../..', import.meta.url));
+export const root: string = join(import.meta.dirname, '../..');
 
 /** @throws if `find` does not occur exactly once, because the source has changed and the mutant must be adapted */
 export function applyEdit(source: string, { file, find, replace }: Edit, mutant: string): string {

@@ -1,6 +1,6 @@
 import { execFileSync } from 'node:child_process';
 import { closeSync, openSync, readSync, writeSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { ScratchDir } from './scratch-dir.ts';
 
 /**
@@ -87,7 +87,7 @@ function compile(): NonNullable<typeof library> {
   const dir = new ScratchDir('shim');
   const path = `${dir.path}/process-faults.so`;
   // This path works from both `src` and `dist`.
-  const source = fileURLToPath(new URL('../src/process-faults.c', import.meta.url));
+  const source = join(import.meta.dirname, '../src/process-faults.c');
   try {
     execFileSync('gcc', ['-std=c23', '-O2', '-Wall', '-Werror', '-shared', '-fPIC', '-o', path, source, '-ldl']);
   } catch (error) {

@@ -1,6 +1,5 @@
 import { mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { Auth, Cluster, etcdApiVersion, type Init, Maintenance, type MethodDescriptor } from '@conclave/protocol';
 import { newSecret, Secret } from '@conclave/server/internal/secret';
 import type { Activity, Overview } from '@conclave/server/internal/serve';
@@ -20,7 +19,7 @@ export interface ServeClusterOptions {
 }
 
 /** This path works from both `src` and `dist`. The script needs a build. */
-const conclaveScript = fileURLToPath(new URL('../../cli/bin/conclave.js', import.meta.url));
+const conclaveScript = join(import.meta.dirname, '../../cli/bin/conclave.js');
 /** Milliseconds after which a wait counts as hung. */
 const hangMs = 300_000;
 const pollMs = 200;

@@ -1,6 +1,6 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { decodePacket } from '@conclave/server/internal';
 import { eventually, launchCluster, within } from '@conclave/testkit';
 import { FrameReader } from '../../../packages/server/src/transport/frame.ts';
@@ -63,7 +63,7 @@ export const heartbeats: Measurement = {
 };
 
 function startLoad(endpoints: readonly string[]): ChildProcess {
-  const load = fork(fileURLToPath(new URL('./heartbeat-load.ts', import.meta.url)), [String(millionKeys), ...endpoints]);
+  const load = fork(join(import.meta.dirname, 'heartbeat-load.ts'), [String(millionKeys), ...endpoints]);
   process.once('exit', () => load.kill('SIGKILL'));
   return load;
 }

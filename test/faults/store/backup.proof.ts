@@ -3,7 +3,6 @@ import { once } from 'node:events';
 import { readFileSync, statSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { type Client, connect, put } from '@conclave/sdk';
 import { launchServer, proofSize, ScratchDir, serverScript } from '@conclave/testkit';
@@ -36,7 +35,7 @@ test(`backs up and restores ${keyCount} keys in bounded memory, across a defragm
   const restore = ['--max-old-space-size=192', serverScript(), 'restore', file, '--data-dir', dataDir, '--bump-revision=0'];
   await timed(`restore of ${statSync(file).size} bytes`, promisify(execFile)(process.execPath, restore));
 
-  const child = fork(fileURLToPath(new URL('./measured-server.ts', import.meta.url)), [dataDir], {
+  const child = fork(join(import.meta.dirname, 'measured-server.ts'), [dataDir], {
     execArgv: ['--conditions=@conclave/source'],
   });
   const anonymousMb = (): number => Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${child.pid}/status`, 'utf8'))?.[1]) / 1024;

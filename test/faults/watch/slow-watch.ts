@@ -1,6 +1,6 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { type Client, put } from '@conclave/sdk';
 
 /** Result of a slow loop over a watch. */
@@ -41,7 +41,7 @@ export async function followSlowly(
   address: string,
   { first, count, overflow }: { readonly first: bigint; readonly count: number; readonly overflow: 'pause' | 'conflate' },
 ): Promise<SlowLoopReport> {
-  const child = fork(fileURLToPath(new URL('./slow-loop.mjs', import.meta.url)), [address, String(first), String(count), overflow], {
+  const child = fork(join(import.meta.dirname, 'slow-loop.mjs'), [address, String(first), String(count), overflow], {
     execArgv: ['--expose-gc'],
   });
   try {

@@ -1,7 +1,7 @@
 import { fork } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { launchServer, serverScript } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 
@@ -9,7 +9,7 @@ const isBuilt = existsSync(serverScript());
 
 test.skipIf(!isBuilt)(`10,000 watches take at most 2 kB each${isBuilt ? '' : ' (skipped: it is not built)'}`, async () => {
   await using server = await launchServer();
-  const program = fileURLToPath(new URL('./watch-heap.mjs', import.meta.url));
+  const program = join(import.meta.dirname, 'watch-heap.mjs');
   const child = fork(program, [server.address, '10000'], { execArgv: ['--expose-gc'] });
   try {
     const [{ bytes }] = await once(child, 'message');

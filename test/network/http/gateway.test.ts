@@ -1,6 +1,6 @@
 import { on, once } from 'node:events';
 import { readFileSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { freePort } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { WebSocket } from 'ws';
@@ -11,7 +11,7 @@ import { ask, base64, Scrape } from './http-client.ts';
 import { type HttpEndpoint, httpTargets, startOurs } from './targets.ts';
 
 /** The answers of etcd 3.7. With that etcd in `ETCD_BIN_DIR`, `vitest -u` records them again. */
-const recording = fileURLToPath(new URL('testdata/etcd-3.7-gateway.txt', import.meta.url));
+const recording = join(import.meta.dirname, 'testdata/etcd-3.7-gateway.txt');
 const recorded = readFileSync(recording, 'utf8').trimEnd().split(/\r?\n/);
 
 /** Steps that etcd 3.5 answers differently from 3.7. */

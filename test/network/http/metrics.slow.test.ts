@@ -1,6 +1,5 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { type ConclaveServer, startCluster, startServer } from '@conclave/server';
 import { inProcessPeers, type PeerNetwork, type PeerPacket } from '@conclave/server/internal';
 import { eventually, freePort, ScratchDir, systemHas } from '@conclave/testkit';
@@ -199,7 +198,7 @@ describe('metrics of a cluster of three in one process', () => {
     const rows = familiesOf(scrape).map(
       ({ name, help, type }) => `| \`${name}\` | ${type} | ${labelsOf(scrape, name).join(', ')} | ${help} |\n`,
     );
-    const page = fileURLToPath(new URL('../../../docs/reference/metrics.md', import.meta.url));
+    const page = join(import.meta.dirname, '../../../docs/reference/metrics.md');
     const head = '| metric | type | labels | |\n|---|---|---|---|\n';
     await expect(readFileSync(page, 'utf8').split(head)[0] + head + rows.join('')).toMatchFileSnapshot(page);
   });

@@ -4,7 +4,6 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
-import { fileURLToPath } from 'node:url';
 import { etcdApiVersion, KV } from '@conclave/protocol';
 import { eventually, freePort, RawClient, systemHas } from '@conclave/testkit';
 import { conclaveVersion, systemRuntime } from '@conclave/wire';
@@ -12,7 +11,7 @@ import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 
 // Tests the built command. `npm test` builds it first.
-const script = fileURLToPath(new URL('../../dist/cli/main.js', import.meta.url));
+const script = join(import.meta.dirname, '../../dist/cli/main.js');
 const children: ChildProcess[] = [];
 let folder: string;
 

@@ -1,4 +1,4 @@
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { runInNewContext } from 'node:vm';
 import { build } from 'esbuild';
 import ts from 'typescript';
@@ -32,7 +32,7 @@ test.each([
   { minify: true, keepNames: false },
   { minify: true, keepNames: true },
 ])('sends such a program from a bundle with minify $minify and keepNames $keepNames', async (options) => {
-  const entryPoints = [fileURLToPath(new URL('./lmdb-writer.ts', import.meta.url))];
+  const entryPoints = [join(import.meta.dirname, 'lmdb-writer.ts')];
   const { outputFiles } = await build({ ...options, entryPoints, bundle: true, globalName: 'writer', write: false });
   expect(outerNamesOf(runInNewContext(`${outputFiles[0]!.text}; writer.writerProgram()`))).toEqual([]);
 });
