@@ -75,6 +75,6 @@ export function promisesOf(code: string): readonly RegExp[] {
   return commentsOf(code).map((comment) => {
     const parts = comment.split(': ')[0]?.split('…') ?? [];
     const fixedParts = comment.startsWith('{') ? comment.split('…') : parts;
-    return new RegExp(`^${fixedParts.map((part) => part.replaceAll(/[.*+?^${}()|[\]\\]/g, '\\$&')).join('.*')}$`);
+    return new RegExp(`^${fixedParts.map(RegExp.escape).join('.*')}$`);
   });
 }

@@ -70,7 +70,7 @@ function doubtfulValues(text: string, parse: (text: string) => Record<string, st
 /** Rejects a value whose opening quote the parser has taken as a part of it. */
 function assertClosed({ path, text, name, value }: Record<'path' | 'text' | 'name' | 'value', string>): void {
   if (!/^["'`]/.test(value) || value.includes(value.charAt(0), 1)) return;
-  const start = new RegExp(`^[ \\t]*(?:export +)?${name.replaceAll('.', '\\.')}[ \\t]*[=:][ \\t]*${value.charAt(0)}`, 'm');
+  const start = new RegExp(`^[ \\t]*(?:export +)?${RegExp.escape(name)}[ \\t]*[=:][ \\t]*${value.charAt(0)}`, 'm');
   const at = text.search(start);
   if (at >= 0) throw faultAt(path, text, at, `the value of ${name} begins with a quote that is not closed`);
 }
