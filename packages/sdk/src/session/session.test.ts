@@ -272,7 +272,7 @@ test('each put of a held key has the guard of the session, so that none lands af
   expect(ofKey).toHaveLength(2);
   // Excludes a key that was deleted and created again.
   expect(ofKey[1]?.compare).toContainEqual(
-    expect.objectContaining({ key: Buffer.from('k'), target: CompareTarget.CREATE, createRevision: 2 }),
+    expect.objectContaining({ key: new TextEncoder().encode('k'), target: CompareTarget.CREATE, createRevision: 2 }),
   );
   for (const { compare } of ofKey) {
     const guard = compare.find(({ key }) => Buffer.from(key).toString() === mark);
