@@ -190,7 +190,7 @@ function figuresOf<Field extends string>(
 ): Figures<Field> {
   const rows = new Map<string, Row<Field>>();
   for (const [name, row] of all.toSorted(([, one], [, other]) => sizeOf(other) - sizeOf(one)).slice(0, rowsMax))
-    if (!rows.has(labelOf(name))) rows.set(labelOf(name), row);
+    rows.getOrInsert(labelOf(name), row);
   return { rows, total: problems.some(({ code }) => code === 'permission-denied') ? undefined : total, omitted: all.length - rows.size };
 }
 

@@ -18,7 +18,7 @@ export function assertClient(client: Namespace | undefined): asserts client {
 /** @param noun description of what has the name, such as `a lock` */
 export function toName(given: string, noun: string): string {
   if (given === '') throw invalidArgument(`${noun} needs a name that is not empty`);
-  if (typeof given === 'string' && hasLoneSurrogate(given))
+  if (typeof given === 'string' && !given.isWellFormed())
     throw invalidArgument(`the name of ${noun} contains half a character: the text was cut in the middle of a character`);
   if (typeof given === 'string') return given;
   if (typeof given === 'bigint' || Number.isFinite(given)) return String(given);
@@ -96,10 +96,6 @@ export function nameInKey(name: string, what: string): string {
 export function assertName(name: string, what: string): void {
   if (typeof name !== 'string' || name === '')
     throw invalidArgument(`${what} needs a name ${name === '' ? 'that is not empty' : `of type string, not ${typeof name}`}`);
-  if (hasLoneSurrogate(name)) throw invalidArgument(`the name of the ${what} is not valid Unicode`);
-}
-
-/** Returns whether a text has lone surrogates. UTF-8 cannot represent them, so two such names could share a key. */
-export function hasLoneSurrogate(text: string): boolean {
-  return /\p{Surrogate}/u.test(text);
+  // UTF-8 cannot represent a lone surrogate, so two such names could share a key.
+  if (!name.isWellFormed()) throw invalidArgument(`the name of the ${what} is not valid Unicode`);
 }

@@ -129,8 +129,7 @@ export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): Report
       return { application: typeof named === 'string' ? named : application, types, defaults: Object(defaults) };
     });
     if (declared === undefined || !project) continue;
-    const ofProject = reports.get(project) ?? new Map<string, Use[]>();
-    reports.set(project, ofProject);
+    const ofProject = reports.getOrInsert(project, new Map());
     for (const [name, type] of declared.types) {
       const uses = ofProject.get(name) ?? [];
       const given: unknown = declared.defaults[name];

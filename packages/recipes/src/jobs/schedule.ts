@@ -129,13 +129,12 @@ function isOpen({ client, name }: LocalJob): boolean {
 /** Reserves the name in the client until the job begins to close. Of two bodies with one name, only one would run. */
 function claimName({ client, name, lifetime }: LocalJob): void {
   const record = fullName(client, keysOf(name).record);
-  const owner = client.context.closed;
-  const records = openRecords.get(owner) ?? new Set();
+  const records = openRecords.getOrInsert(client.context.closed, new Set());
   if (records.has(record))
     throw invalidArgument(
       `this client already has a schedule "${name}", and only one of them would run each time: give each job its own name, or close the first. To act as two processes, use two clients`,
     );
-  openRecords.set(owner, records.add(record));
+  records.add(record);
   lifetime.signal.addEventListener('abort', () => records.delete(record));
 }
 

@@ -1,6 +1,6 @@
 import { ConclaveError, type JsonValue, type Namespace } from '@conclave/sdk';
 import { notGenerator, randomId, withCaller } from '@conclave/sdk/internal';
-import { assertClient, hasLoneSurrogate, toName } from '../core/arguments.ts';
+import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose, writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
@@ -198,5 +198,5 @@ function settingsOf(options: QueueConsumeOptions): ConsumerSettings {
 }
 
 function isId(id: unknown): boolean {
-  return typeof id === 'string' && id !== '' && id.length <= idCharactersMax && !hasLoneSurrogate(id);
+  return typeof id === 'string' && id !== '' && id.length <= idCharactersMax && id.isWellFormed();
 }

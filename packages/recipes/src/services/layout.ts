@@ -1,6 +1,6 @@
 import type { JsonValue } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
-import { hasLoneSurrogate, namePart, toName } from '../core/arguments.ts';
+import { namePart, toName } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
 import { prefixNeed, type RecipeNeeds } from '../core/key-needs.ts';
@@ -73,7 +73,7 @@ export const aLayout: Rule = rule(
 /** Validates text for a part of a key. */
 export function assertText(given: unknown, what: string): asserts given is string {
   if (typeof given !== 'string' || given === '') throw invalidArgument(`${what} must be non-empty text`);
-  if (hasLoneSurrogate(given)) throw invalidArgument(`${what} contains half a character: the text was cut in the middle of a character`);
+  if (!given.isWellFormed()) throw invalidArgument(`${what} contains half a character: the text was cut in the middle of a character`);
 }
 
 /** Prefix of all services. Ends with the version of the format. */

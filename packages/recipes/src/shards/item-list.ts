@@ -1,5 +1,4 @@
 import { hash } from 'node:crypto';
-import { hasLoneSurrogate } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 
 /** Names of the items of a group, or their number: 3 stands for `'0'`, `'1'` and `'2'`. */
@@ -56,5 +55,5 @@ function assertItem(item: string): void {
   if (typeof item !== 'string') throw invalidArgument(`an item must be a string, not ${typeof item}: convert it with String()`);
   if (item === '' || Buffer.byteLength(item) > itemBytesMax)
     throw invalidArgument(`an item must have 1 to ${itemBytesMax} bytes, not ${Buffer.byteLength(item)}`);
-  if (hasLoneSurrogate(item)) throw invalidArgument(`the item ${JSON.stringify(item)} contains half a character`);
+  if (!item.isWellFormed()) throw invalidArgument(`the item ${JSON.stringify(item)} contains half a character`);
 }

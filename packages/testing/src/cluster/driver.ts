@@ -54,10 +54,8 @@ export class Driver {
     this.#hint?.cancel();
     this.#hint = undefined;
     if (this.#failure !== undefined) throw this.#failure.error;
-    const work: Work = { fail: () => undefined };
-    const failed = new Promise<never>((_, reject) => {
-      work.fail = reject;
-    });
+    const { promise: failed, reject: fail } = Promise.withResolvers<never>();
+    const work: Work = { fail };
     const deadline = this.#limit(work, deadlineMs);
     this.#pending.add(work);
     if (!this.#isDriving) void this.#moveTime();

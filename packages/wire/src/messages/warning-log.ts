@@ -22,8 +22,7 @@ export function warningLog(clock: Pick<Runtime, 'monotonic'>): Logger {
   const emit = ({ code, err }: { readonly code?: unknown; readonly err?: unknown }, message: string): void => {
     if (typeof code !== 'string' || !code.startsWith('CONCLAVE_')) return;
     const now = clock.monotonic();
-    const recent = emittedAt.get(code) ?? new Map<string, number>();
-    emittedAt.set(code, recent);
+    const recent = emittedAt.getOrInsert(code, new Map());
     for (const [earlier, at] of recent) if (now - at >= quietMs) recent.delete(earlier);
     if (recent.has(message) || recent.size >= messagesPerCode) return;
     recent.set(message, now);

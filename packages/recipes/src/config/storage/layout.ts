@@ -1,5 +1,5 @@
 import { type KeyRange, prefix } from '@conclave/sdk';
-import { hasLoneSurrogate, nameOfPart, namePart } from '../../core/arguments.ts';
+import { nameOfPart, namePart } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import { prefixNeed, type RecipeNeeds } from '../../core/key-needs.ts';
 import type { StoredKey as KeyOfStore } from '../../core/key-store.ts';
@@ -249,7 +249,7 @@ export function byKey(keys: Iterable<KeyOfStore>): Stored {
 export function namesOf(path: string): readonly string[] {
   if (typeof path !== 'string') throw invalidArgument(`a path must be text, such as http.timeoutMs, not ${typeof path}`);
   const names = path.split('.').map((name) => name.replaceAll(/%(2E|2F|25)/gi, decodeURIComponent));
-  if (names.includes('') || hasLoneSurrogate(path)) throw invalidArgument(`${JSON.stringify(path)} is not a path such as http.timeoutMs`);
+  if (names.includes('') || !path.isWellFormed()) throw invalidArgument(`${JSON.stringify(path)} is not a path such as http.timeoutMs`);
   return names;
 }
 

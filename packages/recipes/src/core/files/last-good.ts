@@ -74,8 +74,7 @@ export class LastGood {
    */
   async waitForStore(client: Namespace & Partial<Pick<Client, 'state'>>, reading: Promise<void>, signal: AbortSignal): Promise<void> {
     const { runtime } = client;
-    const outage = outages.get(runtime) ?? { waitedMs: 0 };
-    outages.set(runtime, outage);
+    const outage = outages.getOrInsert(runtime, { waitedMs: 0 });
     const endOutage = (): void => void outages.delete(runtime);
     reading.then(endOutage, endOutage);
     const earlierMs = outage.waitedMs;

@@ -465,8 +465,13 @@ async function otherChanges(client: Namespace, sources: readonly ChangeSource[],
     if (source === undefined || place === undefined || old === value || (value === null && source.isConsumed?.(key))) return;
     const { scope, subject, name } = place;
     const unknown = { action: 'write', isRecorded: false, at: null, by: null, reason: null, process: null, undoes: null };
-    const change = found.get(`${revision} ${scope}`) ?? { revision: `${revision}`, kind: source.kind, subject, ...unknown, edits: [] };
-    found.set(`${revision} ${scope}`, change);
+    const change = found.getOrInsert(`${revision} ${scope}`, {
+      revision: `${revision}`,
+      kind: source.kind,
+      subject,
+      ...unknown,
+      edits: [],
+    });
     const isLarge = Math.max(kv.valueBytes.length, prevKv?.valueBytes.length ?? 0) > valueBytesMax;
     change.edits.push(isLarge ? { name, key, old: null, value: null, hidden: 'too-large' } : { name, key, old, value, hidden: null });
   };

@@ -1,7 +1,6 @@
 import { randomBytes } from 'node:crypto';
 import { type Client, ConclaveError, isConclaveError, type Namespace, type Permission, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
-import { hasLoneSurrogate } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { authorshipRules } from '../../core/journal/journal.ts';
 import type { KeyNeed } from '../../core/key-needs.ts';
@@ -389,7 +388,7 @@ function checkedNeeds(name: string, { kind = 'service', environments, shared = [
   if (kind !== 'service' && (environments?.length ?? 0) + shared.length > 0)
     throw invalidArgument(`environments and shared names apply only to a service, because the kind ${kind} covers all keys`);
   for (const one of shared) assertAccessName(one, 'the shared name');
-  if (environments?.some((one) => one === '' || hasLoneSurrogate(one)))
+  if (environments?.some((one) => one === '' || !one.isWellFormed()))
     throw invalidArgument('an environment needs a name that is valid text, and not empty');
   return needsOf(kind, { service: name, environments: [...new Set(environments ?? ['default'])], names: [...new Set([name, ...shared])] });
 }

@@ -2,7 +2,6 @@
 
 import { isPlain } from '../../config/values/setting.ts';
 import { type Choose, spelledBoolean, TypedText } from '../../config/values/typed-text.ts';
-import { hasLoneSurrogate } from '../../core/arguments.ts';
 
 type Path = readonly string[];
 
@@ -52,7 +51,7 @@ function jsonIn(value: unknown): string | undefined {
 
 /** Returns whether a name can be a part of a path. */
 export function isPathName(name: string): boolean {
-  return name !== '' && !hasLoneSurrogate(name);
+  return name !== '' && name.isWellFormed();
 }
 
 /** Splits settings into their leaves, sorted by name. An object stays whole if it is empty, or has a name that no path can have. */

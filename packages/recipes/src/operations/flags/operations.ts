@@ -341,8 +341,7 @@ export class FlagOperations {
         const { project, kind } = placeOf(kv.key) ?? {};
         if (project === undefined) problems.push({ code: 'invalid-value', key: kv.key, message: 'the key names no project: delete it' });
         // Only a flag is skipped for its size, because evaluators and kill switches decide the state of other keys.
-        else if ((kind !== 'flag' || isReadable(kv, problems)) && byProject.get(project)?.push(kv) === undefined)
-          byProject.set(project, [kv]);
+        else if (kind !== 'flag' || isReadable(kv, problems)) byProject.getOrInsert(project, []).push(kv);
       }
       // A killed flag that is too large to list is not removed.
       const skipped = new Set(problems.map(({ key }) => key));
