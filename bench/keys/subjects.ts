@@ -1,5 +1,5 @@
 import { execFileSync } from 'node:child_process';
-import { existsSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { basename, join, resolve } from 'node:path';
 import { etcdBinary, serverScript } from '@conclave/testkit';
 
@@ -56,6 +56,9 @@ export function earlierTree(commit: string): string {
     for (const name of readdirSync(join(tree, 'packages'))) symlinkSync(join(tree, 'packages', name), join(scope, name));
     for (const name of readdirSync(join(root, 'node_modules')))
       if (name !== '@conclave') symlinkSync(join(root, 'node_modules', name), join(tree, 'node_modules', name));
+    // Today's libraries may have other types.
+    const options = join(tree, 'tsconfig.base.json');
+    writeFileSync(options, readFileSync(options, 'utf8').replace('"strict": true', '"strict": true, "noCheck": true'));
     execFileSync(process.execPath, [join(tree, 'scripts', 'build.mjs')], { stdio: 'inherit' });
     writeFileSync(stamp, '');
   }
