@@ -1,14 +1,14 @@
 // Shared by the benchmarks that compare recipes with libraries on Redis.
 import { type ChildProcess, fork, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { dirname, join } from 'node:path';
+import { dirname, join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
 import { freePort, launch, launchCluster, type RunningProcess } from '@conclave/testkit';
 
 /** Starts a client process on the built packages, as users run them, and waits until it is ready. */
 export async function forkLoad(script: string, args: readonly string[]): Promise<ChildProcess> {
   const execArgv = process.execArgv.filter((flag) => !flag.startsWith('--conditions'));
-  const child = fork(join(import.meta.dirname, script), args, { execArgv });
+  const child = fork(resolve(import.meta.dirname, script), args, { execArgv });
   await answerOf(child);
   return child;
 }
