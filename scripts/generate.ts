@@ -548,7 +548,7 @@ function main(checkOnly: boolean): number {
   const changed = [...wanted].filter(([path, content]) => !existsSync(path) || !readFileSync(path).equals(content));
   if (checkOnly) {
     for (const path of [...stale, ...changed.map(([path]) => path)])
-      console.error(`outdated: ${path.slice(root.length)} (run npm run generate)`);
+      console.error(`outdated: ${path.slice(root.length + 1)} (run npm run generate)`);
     return stale.length + changed.length === 0 ? 0 : 1;
   }
   for (const path of stale) rmSync(path);
