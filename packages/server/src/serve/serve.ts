@@ -104,7 +104,7 @@ interface Parts {
 /** Checks all input, and takes the data dir and the third port. Returns the function that begins the rounds. */
 async function prepare(options: ServeOptions, { settings, runtime, folder }: Parts) {
   const { dataDir, backupIntervalMs: intervalMs, backupCommand: command } = options;
-  const recipients = options.backupRecipients && (await parseRecipients(options.backupRecipients, runtime.log));
+  const recipients = options.backupRecipients && (await parseRecipients(options.backupRecipients));
   const secrets = openSecretFile(runtime.log, options.secretFile);
   const listed = openPeers(options, runtime);
   await checkDataDir(dataDir);

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { ScratchDir } from '@conclave/testkit';
 import { armor, Encrypter, generateHybridIdentity, generateX25519Identity, identityToRecipient } from 'age-encryption';
-import { expect, test, vi } from 'vitest';
+import { expect, test } from 'vitest';
 import { decrypted, isEncryptedFile, parseRecipients } from './backup-encryption.ts';
 
 const identity = await generateX25519Identity();
@@ -27,13 +27,14 @@ async function decrypt(content: string | Uint8Array, identityFiles = [identity])
 }
 
 test.for([
-  { kinds: 'post-quantum and classic', keys: [hybrid, classic], warnings: 1 },
-  { kinds: 'post-quantum', keys: [hybrid], warnings: 0 },
-  { kinds: 'classic', keys: [classic], warnings: 0 },
-])('accepts $kinds recipients with $warnings warnings', async ({ keys, warnings }) => {
-  const warn = vi.fn();
-  expect(await parseRecipients(keys, { warn })).toEqual(keys);
-  expect(warn).toHaveBeenCalledTimes(warnings);
+  { kinds: 'post-quantum', keys: [hybrid] },
+  { kinds: 'classic', keys: [classic] },
+])('accepts $kinds recipients', async ({ keys }) => {
+  expect(await parseRecipients(keys)).toEqual(keys);
+});
+
+test('refuses a mix of post-quantum and classic recipients, to which no backup could be encrypted', async () => {
+  await expect(parseRecipients([hybrid, classic])).rejects.toThrow('Pass keys of one kind');
 });
 
 test.for([

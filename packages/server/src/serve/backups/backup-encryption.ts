@@ -3,7 +3,6 @@ import { randomUUID } from 'node:crypto';
 import { createReadStream } from 'node:fs';
 import { type FileHandle, open, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Logger } from '@conclave/wire';
 import { decodeText } from '@conclave/wire/internal/text';
 import type { Decrypter, Encrypter } from 'age-encryption';
 import { BackupError, damaged } from '../../backup/backup-error.ts';
@@ -14,11 +13,11 @@ import type { BackupState, Report, Warning } from '../status/report.ts';
 const armorHeader = '-----BEGINAGEENCRYPTEDFILE-----';
 
 /**
- * Returns the public keys in the values of `--backup-recipient`. Warns if only some of them are post-quantum.
+ * Returns the public keys in the values of `--backup-recipient`.
  *
  * @throws TypeError
  */
-export async function parseRecipients(values: readonly string[], log: Pick<Logger, 'warn'>): Promise<readonly string[]> {
+export async function parseRecipients(values: readonly string[]): Promise<readonly string[]> {
   const keys = values.flatMap((value) => value.toLowerCase().match(/[^\s,]+/g) ?? ['']);
   for (const [at, key] of keys.entries()) {
     try {
@@ -30,10 +29,7 @@ export async function parseRecipients(values: readonly string[], log: Pick<Logge
     }
   }
   if (new Set(keys.map((key) => /^age1(tag)?pq1/.test(key))).size > 1)
-    log.warn(
-      { code: 'CONCLAVE_BACKUP_RECIPIENTS_MIXED' },
-      '--backup-recipient mixes post-quantum and classic keys, so the backups are only as safe as the classic ones. Pass keys of one kind',
-    );
+    throw new TypeError('--backup-recipient mixes post-quantum and classic keys, which age refuses. Pass keys of one kind');
   return [...new Set(keys)];
 }
 
