@@ -1,6 +1,7 @@
 import { constants } from 'node:fs';
 import { mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { basename, dirname } from 'node:path';
+import { setImmediate } from 'node:timers/promises';
 import type { Client, Namespace } from '@conclave/sdk';
 import { pause } from '@conclave/sdk/internal';
 import type { StoredKey } from '../key-store.ts';
@@ -139,11 +140,11 @@ export class LastGood {
     const unfinished = `${this.path}.${crypto.randomUUID().slice(0, 8)}.tmp`;
     const file = await open(unfinished, createDurable, 0o600);
     const write = async (): Promise<void> => {
-      let isTimeDue = farFactor * this.#connectMs > nearWaitMs;
-      for (const part of parts) {
-        await file.writeFile(isTimeDue ? part.replace('{', `{"connectMs":${this.#connectMs},`) : part);
-        isTimeDue = false;
-      }
+      let text = '';
+      for (const part of parts) text += await setImmediate(part);
+      const isTimeDue = farFactor * this.#connectMs > nearWaitMs;
+      // Each write waits for the disk, so the parts are written together.
+      await file.writeFile(isTimeDue ? text.replace('{', `{"connectMs":${this.#connectMs},`) : text);
     };
     try {
       await write().finally(() => file.close());
