@@ -27,8 +27,12 @@ export class Operator {
     for (;;) {
       const host = hosts.find(({ isActive, server }) => isActive && server?.isLeader === true);
       if (host !== undefined) {
-        await using client = await this.#connect(host);
-        if (await leads(client)) return await action(client, hosts.indexOf(host) + 1);
+        const client = await this.#connect(host);
+        try {
+          if (await leads(client)) return await action(client, hosts.indexOf(host) + 1);
+        } finally {
+          await client.close();
+        }
       }
       await sleep(time, pollMs);
     }
