@@ -12,7 +12,7 @@ import { checkOfferedImport, listOptionalPeers } from './editor.ts';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { checkGrpcVersion, grpcVersions } from './grpc-versions.ts';
-import { checkRefusals } from './older-node.ts';
+import { checkRefusals, checkRefusedImports } from './older-node.ts';
 import { checkOtherStacks } from './other-stacks.ts';
 import { run } from './program.ts';
 import { checkPrometheus } from './prometheus.ts';
@@ -135,8 +135,11 @@ async function checkFile(): Promise<void> {
     await check(`Node ${version}: Jest`, () => checkRunner(dir, node, 'jest'));
   }
   if (!values.whole) return;
-  for (const version of ['16', '20', '24'])
-    await check(`Node ${version} is refused`, async () => checkRefusals({ node: await installNode(version), project: dir }));
+  for (const version of [16, 22, 24]) {
+    const older = { node: await installNode(`${version}`), project: dir };
+    await check(`Node ${version} is refused`, async () => checkRefusals(older));
+    if (version >= 22) await check(`Node ${version} cannot import a package`, async () => checkRefusedImports(older));
+  }
   await checkOtherStacks(home, file, check);
 }
 

@@ -11,7 +11,7 @@ export const entries: readonly (readonly string[])[] = [
   ['packages/server/bin/conclave-server.js', '--version'],
 ];
 
-/** Checks that an older Node gets one sentence from each entry, and an error that says the same from a project's import. */
+/** Checks that an older Node gets one sentence from each entry, also in a project. */
 export function checkRefusals({ node, project }: { readonly node: string; readonly project: string }): void {
   const installed = ['conclave', 'conclave-server'].map((name) => [join(project, 'node_modules', '.bin', name), '--version']);
   for (const args of [...entries, ...installed]) {
@@ -20,6 +20,12 @@ export function checkRefusals({ node, project }: { readonly node: string; readon
     equal(stdout, '');
     match(stderr, /^Conclave needs Node 26 or newer, but this is Node [\d.]+\.\n$/);
   }
-  const { stderr } = spawnSync(node, ['first.mjs'], { cwd: project, encoding: 'utf8' });
-  match(stderr, /Error: Conclave needs Node 26 or newer/);
+}
+
+/** Checks that importing a package fails with that sentence. Node before 22 may instead miss an export of one of its own modules. */
+export function checkRefusedImports({ node, project }: { readonly node: string; readonly project: string }): void {
+  for (const name of ['sdk', 'recipes', 'server', 'testing', 'dashboard', 'frameworks']) {
+    const { stderr } = spawnSync(node, ['--eval', `import('@conclave/${name}')`], { cwd: project, encoding: 'utf8' });
+    match(stderr, /Error: Conclave needs Node 26 or newer/);
+  }
 }
