@@ -65,7 +65,7 @@ test.for([
   ['malformed and unusual', true],
 ] as const)('%s random rules give the answers and warnings of the last release', async ([, isWild], { skip }) => {
   const contexts = fc.array(randomContexts(true), { minLength: 1, maxLength: 24, size: 'max' });
-  await besideRelease(skip, (compare) => fc.assert(fc.asyncProperty(randomFlags(isWild), contexts, compare), runs(1_000, 5_000)));
+  await besideRelease(skip, (compare) => fc.assert(fc.property(randomFlags(isWild), contexts, compare), runs(1_000, 5_000)));
 });
 
 test.for(['text', 'cbor'])(
