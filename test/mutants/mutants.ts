@@ -11,6 +11,7 @@ import { rateLimitMutants } from './rate-limit-mutants.ts';
 import { sdkMutants } from './sdk-mutants.ts';
 import { serveMutants } from './serve-mutants.ts';
 import { serverMutants } from './server-mutants.ts';
+import { settingsMutants } from './settings-mutants.ts';
 import { shardsMutants } from './shards-mutants.ts';
 import { trialMutants } from './trial-mutants.ts';
 
@@ -27,6 +28,7 @@ export const mutants: readonly Mutant[] = [
   ...queueMutants,
   ...jobMutants,
   ...serveMutants,
+  ...settingsMutants,
   ...trialMutants,
   ...sdkMutants,
 ];

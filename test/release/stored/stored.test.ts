@@ -176,12 +176,18 @@ describe.for(releases)('the data of %s', (version) => {
     expect((await ops.jobs.get('sync')).job.definition).toMatchObject({ pattern: 'every 90 minutes', intervalMs: 90 * 60_000 });
   });
 
-  reads('passes a refusal on through a report', '0.6.0', async ({ client }) => {
-    await using mail = await config(client, 'mail', mailOptions);
-    expect(mail.value).toEqual({ host: 'old', port: 25 });
-  });
+  reads(
+    'stops a start without a cache while a setting is invalid, and has the change whole once it is corrected',
+    '0.6.0',
+    async ({ client }) => {
+      await expect(config(client, 'mail', mailOptions)).rejects.toMatchObject({ code: 'invalid-value' });
+      await client.put('conclave/config/1/service/default/mail/port', '26');
+      await using mail = await config(client, 'mail', mailOptions);
+      expect(mail.value).toEqual({ host: 'new', port: 26 });
+    },
+  );
 
-  reads('passes a refusal on through a cache', '0.6.0', async ({ client, cache }) => {
+  reads('starts from its cache while a setting is invalid', '0.6.0', async ({ client, cache }) => {
     for (const id of await client.lease.list()) await client.lease.revoke(id);
     await using mail = await config(client, 'mail', { ...mailOptions, cache: cache('refused') });
     expect(mail.value).toEqual({ host: 'old', port: 25 });

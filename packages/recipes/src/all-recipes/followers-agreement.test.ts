@@ -1,7 +1,7 @@
 // After any history, a process that comes late has the settings, flags and instances of one that saw every change.
 import { join } from 'node:path';
 import { config, discover, flags } from '@conclave/recipes';
-import { type Client, del, prefix, put } from '@conclave/sdk';
+import { type Client, del, put } from '@conclave/sdk';
 import { cluster, Random } from '@conclave/testing';
 import { repetitions, ScratchDir } from '@conclave/testkit';
 import { expect, test } from 'vitest';
@@ -9,7 +9,6 @@ import { z } from 'zod';
 
 const number = z.number().min(0).default(50);
 const schema = z.object({ amount: number, tax: number, min: number, max: number }).refine(({ min, max }) => min <= max, 'min is above max');
-const stricter = schema.refine(({ amount }) => amount <= 50, { path: ['amount'] });
 const paths = ['amount', 'tax', 'min', 'max'] as const;
 const layers = ['shared', 'service/default/cart', 'service/default/cart'];
 const flagNames = ['search', 'checkout'];
@@ -73,44 +72,12 @@ function changesOf(client: Client, random: Random) {
   const nextSetting = () => random.pick([set, set, set, set, deleteByHand])();
   return {
     listed,
-    set,
     nextSetting,
     next: () => random.pick([set, set, set, set, deleteByHand, changeFlags, scaleUp, scaleUp, scaleDown])(),
   };
 }
 
 const seeds = Array.from({ length: repetitions(12, 200) }, (_, seed) => seed + 1);
-
-test.each(seeds)('a deploy that changes the rule of one setting keeps all others (seed %i)', async (seed) => {
-  using dir = new ScratchDir('agreement');
-  await using c = await cluster({ size: 1, seed });
-  const random = new Random(seed);
-  const client = await c.client();
-  const changes = changesOf(client, random);
-  const evidence = [{}, { report: true }, { cache: join(dir.path, 'settings') }][seed % 3];
-  const open = (own: typeof schema) => c.run(config(client, 'cart', { schema: own, atomic: false, ...evidence }));
-  const othersOf = ({ value }: { value: object }) => ({ ...value, amount: undefined });
-  for (let round = 0; round < 3; round++) {
-    const old = await open(schema);
-    const isValid = (): boolean => !old.state.issues.some(({ code }) => code === 'invalid-value');
-    // Nothing is corrected before the deploy if a report or a cache can tell what was refused.
-    const hasEvidence = seed % 3 !== 0;
-    for (let left = 1 + random.below(6); left > 0 || !(hasEvidence || isValid()); left--) {
-      await c.run(changes.set());
-      await c.advance(400);
-    }
-    let running = old;
-    for (const own of [stricter, stricter, schema]) {
-      const next = await open(own);
-      await c.advance(400);
-      await c.run(running.close());
-      expect(othersOf(next)).toEqual(othersOf(old));
-      running = next;
-    }
-    await c.run(running.close());
-    await c.run(client.delete(prefix('conclave/config/1/s')));
-  }
-});
 
 test.each(seeds)('late processes agree with one that saw all (seed %i)', async (seed) => {
   using dir = new ScratchDir('agreement');
@@ -135,6 +102,8 @@ test.each(seeds)('late processes agree with one that saw all (seed %i)', async (
     if (sawAll.settings.state.issues.length === 0) lastValidAt = step;
     if (step === compactedAt) await c.compact();
   }
+  // The copy is saved within a second.
+  await c.advance(2_000);
   c.heal();
   await c.until(cutOff.isSynced);
   const fresh = await c.run(start(await c.client()));
@@ -174,6 +143,7 @@ test.each(seeds)('each process of a rolling deploy has the settings of the one b
       await c.compact();
     }
     if (random.chance(0.7)) continue;
+    await c.advance(1_500);
     const next = await open();
     expect(next.value).toEqual(running.value);
     await c.run(running.close());

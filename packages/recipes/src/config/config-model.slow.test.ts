@@ -1,7 +1,6 @@
 // Compares random changes of settings, a third of them invalid, with a simple model.
 import { config } from '@conclave/recipes';
-import { ConclaveError, connect, del, type Namespace, put, type View } from '@conclave/sdk';
-import { startServer } from '@conclave/server';
+import { ConclaveError, del, type Namespace, put, type View } from '@conclave/sdk';
 import { cluster, Random } from '@conclave/testing';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
@@ -21,7 +20,7 @@ const layers = ['shared', 'environment/default', 'service/default/cart', 'instan
 
 type Stored = Readonly<Record<string, string | undefined>>;
 
-/** Accepts a change if the whole store is valid, or if the accepted settings are valid with it. Refuses it otherwise. */
+/** Accepts a change if the whole store is valid after it. */
 class Model {
   #actual: Stored = {};
   #accepted: Stored = {};
@@ -34,9 +33,8 @@ class Model {
       Object.entries(written).filter(([key, text]) => text !== undefined || this.#actual[key] !== undefined),
     );
     this.#actual = { ...this.#actual, ...change };
-    const accepted = [this.#actual, { ...this.#accepted, ...change }].find((stored) => schema.safeParse(settingsOf(stored)).success);
-    if (accepted === undefined) this.refused++;
-    else this.#accepted = accepted;
+    if (schema.safeParse(settingsOf(this.#actual)).success) this.#accepted = this.#actual;
+    else this.refused++;
     const value = settingsOf(this.#accepted) as Settings;
     if (JSON.stringify(value) !== JSON.stringify(this.emitted.at(-1))) this.emitted.push(value);
   }
@@ -57,7 +55,7 @@ function randomChange(random: Random): Stored {
   return Object.fromEntries(
     keys.map((key) => {
       if (random.chance(0.1)) return [key, undefined];
-      if (random.chance(0.5)) return [key, 'true'];
+      if (random.chance(0.1)) return [key, 'true'];
       const number = random.below(140) - 20;
       return [key, key.endsWith('name') && !random.chance(0.2) ? `"${number}"` : String(number)];
     }),
@@ -75,7 +73,7 @@ async function write(client: Namespace, change: Stored): Promise<bigint> {
 }
 
 onEveryTarget('settings', (target) => {
-  test('emit each valid state once and in order, for 1,000 changes of which a third are invalid', async () => {
+  test('emit each valid state once and in order, for 1,000 changes of which many are refused', async () => {
     const { client } = target;
     await using settings = await config(client, 'cart', { schema, defaults, instance: '1' });
     const emitted: Settings[] = [];
@@ -88,39 +86,11 @@ onEveryTarget('settings', (target) => {
       for (const { change } of written.sort((one, other) => one.revision - other.revision)) model.change(change);
     }
     expect(model.refused).toBeGreaterThan(300);
+    expect(model.emitted.length).toBeGreaterThan(100);
     await eventually('all states are emitted', () => emitted.length >= model.emitted.length);
     expect(emitted).toEqual(model.emitted);
     expect(emitted.every((all) => schema.safeParse(all).success)).toBe(true);
   });
-});
-
-test('an unknown setting of a later release does not affect the others when a process starts', async () => {
-  await using server = await startServer();
-  await using client = await connect({ endpoints: 'memory', transport: server.transport });
-  const strict = z
-    .strictObject({ min: z.number(), max: z.number(), name: z.string().max(5) })
-    .refine(({ min, max }) => min <= max, 'min is above max');
-  await using running = await config(client, 'cart', { schema: strict, defaults });
-  // The schema reports unknown settings and conflicts without a path.
-  for (const [name, text] of [
-    ['min', '1'],
-    ['later', '1'],
-    ['name', '"a"'],
-    ['min', '2'],
-    ['max', '50'],
-    ['min', '60'],
-    ['name', '"b"'],
-    ['name', '"too long"'],
-  ] as const)
-    await write(client, { [`${layers[2]}${name}`]: text });
-  await eventually('three issues are reported', () => running.state.issues.length === 3);
-  await using starting = await config(client, 'cart', { schema: strict, defaults });
-  expect([running.value, starting.value]).toEqual([
-    { min: 2, max: 50, name: 'b' },
-    { min: 2, max: 50, name: 'b' },
-  ]);
-  const keys = ['later', 'min', 'name'].map((name) => `${layers[2]}${name}`);
-  for (const { state } of [running, starting]) expect(state.issues.map(({ key }) => key)).toEqual(expect.arrayContaining(keys));
 });
 
 /** Replaces the changes that a view emits. */
@@ -227,9 +197,9 @@ describe('settings in virtual time', () => {
     });
     await c.compact();
     c.heal();
-    await c.until(() => settings.value.max === 50);
-    // `min` is invalid, and its last valid value was compacted, so the default applies.
-    expect(settings.value).toEqual({ min: 0, max: 50, name: '' });
+    await c.until(() => settings.state.issues.length > 0);
+    // No process has seen a valid state in between.
+    expect(settings.value).toEqual(defaults);
     expect(settings.state.issues).toMatchObject([{ path: 'min', layer: 'service' }]);
     await c.run(write(writer, { [`${layers[2]}min`]: '4' }));
     await c.until(() => settings.value.min === 4);

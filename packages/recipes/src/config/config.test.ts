@@ -148,44 +148,27 @@ onEveryTarget('settings', (target) => {
       revision,
       by: undefined,
     });
-    await settings.set('pool.max', 20, { layer: 'service' });
+    await expect(settings.set('pool.max', 20, { layer: 'service' })).rejects.toMatchObject({ code: 'not-accepted', outcome: 'applied' });
     expect(settings.state.issues).toHaveLength(1);
-    expect(settings.value).toEqual({ http: { timeoutMs: 200 }, pool: { min: 1, max: 20 } });
+    expect(settings.value).toEqual({ http: { timeoutMs: 200 }, pool: { min: 1, max: 10 } });
     await store.put(`${cart}/http.timeoutMs`, '300');
     await eventually('the issue is resolved', () => settings.state.issues.length === 0);
     expect(emitted.map(({ http, pool }) => [http.timeoutMs, pool.max])).toEqual([
       [200, 10],
-      [200, 20],
       [300, 20],
     ]);
   });
 
   test('report all invalid values, each until it is corrected', async () => {
     const settings = await open();
-    await store.put(`${cart}/http`, '{');
     await store.put(`${cart}/http.timeoutMs`, '"soon"');
-    await store.put(`${cart}/pool.min`, '50');
+    await store.put(`${cart}/pool.min`, '"few"');
     const issues = (): readonly unknown[] => settings.state.issues.map(({ path, key }) => [path, key?.slice(cart.length + 1)]);
-    const all = ['http', 'http.timeoutMs', 'pool.min'].map((path) => [path, path]);
-    await eventually('all three are reported', () => settings.state.issues.length === 3);
-    expect(issues()).toEqual(expect.arrayContaining(all));
-    const after = await open();
-    expect(after.state.issues.map(({ path }) => path)).toEqual(expect.arrayContaining(['http', 'http.timeoutMs', 'pool.min']));
-    await settings.set('http.timeoutMs', 200, { layer: 'service' });
-    expect(issues()).toEqual(expect.arrayContaining([all[0], all[2]]));
-    expect(issues()).toHaveLength(2);
-  });
-
-  test('are the same for a process that starts while a value is invalid', async () => {
-    const before = await open();
-    await before.set('http.timeoutMs', 200, { layer: 'service' });
-    for (const wrong of ['"soon"', '{', '-1']) await store.put(`${cart}/http.timeoutMs`, wrong);
-    await store.put(`${cart}/no/setting`, '1');
-    await before.set('pool.max', 20, { layer: 'service' });
-    const after = await open();
-    expect(after.value).toEqual(before.value);
-    expect(after.value).toEqual({ http: { timeoutMs: 200 }, pool: { min: 1, max: 20 } });
-    expect(after.state.issues).toMatchObject(['http.timeoutMs', 'no%2Fsetting'].map((path) => ({ path, layer: 'service' })));
+    const all = ['http.timeoutMs', 'pool.min'].map((path) => [path, path]);
+    await eventually('both are reported', () => settings.state.issues.length === 2);
+    expect(issues()).toEqual(all);
+    await expect(settings.set('http.timeoutMs', 200, { layer: 'service' })).rejects.toMatchObject({ code: 'not-accepted' });
+    expect(issues()).toEqual([all[1]]);
   });
 
   test('reject at the start if there is no valid value', async () => {
@@ -278,8 +261,9 @@ onEveryTarget('settings', (target) => {
       return (await putPart(names.slice(100))).revision;
     };
     const good = await putAll('1');
-    const bad = await putAll('2');
-    expect(await settings.rollBack(good, { layer: 'service', by: 'ada' })).toBe(bad + 1n);
+    await putAll('2');
+    const revision = await settings.rollBack(good, { layer: 'service', by: 'ada' });
+    expect(new Set(names.map((name) => settings.why(name)?.revision))).toEqual(new Set([revision]));
     expect(Object.values(settings.value)).toEqual(names.map(() => 1));
     expect(settings.why('n199')?.by).toBe('ada');
   });

@@ -1,4 +1,4 @@
-import type { Feed, Namespace } from '@conclave/sdk';
+import { ConclaveError, type Feed, type Namespace } from '@conclave/sdk';
 import { Gate, type LiveValue, withCaller } from '@conclave/sdk/internal';
 import { type RevisionLike, toRevision } from '../core/arguments.ts';
 import { type Authorship, authorshipRules } from '../core/journal/journal.ts';
@@ -13,7 +13,7 @@ import { type ConfigChange, changesBetween, type HistorySource, lastChanges } fr
 import { isAuthorKey, type Layers, namesOf, withChanges } from './storage/layout.ts';
 import { type Plan, replacing, toJson, writeSettings } from './storage/writing.ts';
 import type { ActiveSettings, ConfigState } from './validation/active-settings.ts';
-import { type Accepted, refusal, type SchemaValidator } from './validation/schema-validator.ts';
+import { type Accepted, type Refused, refusal, type SchemaValidator, sentenceOf } from './validation/schema-validator.ts';
 import { copyOf } from './values/copier.ts';
 import {
   type ConfigOrigin,
@@ -170,7 +170,8 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
    * attempts. After the outcome `unknown`, read the setting, or repeat the call with the same `ifRevision`.
    *
    * @throws ConclaveError `invalid-value` if the schema refuses the settings, `conflict` if the setting was changed after
-   * `ifRevision`, `invalid-argument`, `unavailable`, `deadline-exceeded`, …
+   * `ifRevision`, `not-accepted` if the change is stored but waits for the correction of another setting, `invalid-argument`,
+   * `unavailable`, `deadline-exceeded`, …
    */
   write<Path extends string, Output, In>(
     // Takes the types from `this`. With those of the class, a `Config<T, Input>` would not be assignable to `Config<T>`.
@@ -288,14 +289,16 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
   }
 
   async #write({ plan, seen, isExact, layer, action, by, reason }: Change): Promise<bigint> {
-    const { store, layout, follower, client, validator, runtime } = this.#init;
+    const { store, layout, follower, client, validator, runtime, active } = this.#init;
     const place = layout.placeOf(layer);
     /** Result if there is nothing to write. */
     let current = 0n;
+    /** Issues of the store that the change leaves in place. */
+    let remaining: Refused | undefined;
     const checkedPlan: Plan = async (now) => {
       current = now.revision;
       const writes = await plan(now);
-      if (writes.size > 0) await this.#assertValid(now, writes, isExact);
+      remaining = writes.size > 0 ? await this.#assertValid(now, writes, isExact) : undefined;
       return writes;
     };
     const edit = { store, client, runtime, place, action, by, reason, targets: layout.targets, seen, plan: checkedPlan };
@@ -304,21 +307,27 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
         (await writeSettings({ ...edit, own: { place: layout.placeOf('service'), paths: validator.declaredPaths } })) || current;
       // The write has succeeded, even if this process cannot see it yet.
       await follower?.settled(revision).catch(() => undefined);
-      return revision;
+      if (remaining === undefined || (active.usedRevision ?? 0n) >= revision) return revision;
+      const message = `the change is stored, but waits until you correct or delete the invalid settings: ${sentenceOf(remaining.issues)}`;
+      throw new ConclaveError({ code: 'not-accepted', message, outcome: 'applied', details: { revision: `${revision}` } });
     });
   }
 
-  /** Validates the writes together with the content of the store, or with its accepted part if the store is already invalid. */
-  async #assertValid({ revision, stored }: Layers, writes: Writes, isExact: boolean): Promise<void> {
+  /**
+   * Validates the writes together with the content of the store, or with the settings in use if the store is already invalid. Resolves
+   * with the issues that the store then still has.
+   */
+  async #assertValid({ revision, stored }: Layers, writes: Writes, isExact: boolean): Promise<Refused | undefined> {
     const { active, follower } = this.#init;
     const changes = new Map(
       [...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision: undefined, isExact }]),
     );
-    let result = await active.validate(withChanges(stored, changes));
-    if (result.issues !== undefined && (await active.validate(stored)).issues !== undefined) {
-      await follower?.settled(revision);
-      result = await active.validate(withChanges(active.inUse, changes));
-    }
-    if (result.issues !== undefined) throw refusal('nothing was written', result);
+    const whole = await active.validate(withChanges(stored, changes));
+    if (whole.issues === undefined) return undefined;
+    if ((await active.validate(stored)).issues === undefined) throw refusal('nothing was written', whole);
+    await follower?.settled(revision);
+    const alone = await active.validate(withChanges(active.inUse, changes));
+    if (alone.issues !== undefined) throw refusal('nothing was written', alone);
+    return whole;
   }
 }

@@ -10,20 +10,18 @@ import { offlineClient } from '../core/offline.ts';
 import { aBoolean, aFunction, anything, OptionTable, rule, startRules } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
+import { programOf } from './reports/program.ts';
 import { Reporter } from './reports/reporter.ts';
-import { readWitnesses } from './reports/witnesses.ts';
-import { readConfigFile } from './sources/config-file.ts';
-import { readVariables } from './sources/env-file.ts';
-import { referringPaths } from './sources/expand.ts';
-import { followSecretFiles, readSecretFile } from './sources/secret-files.ts';
+import { LastGoodCopy } from './sources/last-good-copy.ts';
+import { localLayers } from './sources/local-layers.ts';
+import { followSecretFiles } from './sources/secret-files.ts';
 import { StoreFollower } from './sources/store-follower.ts';
-import { byKey, type Layers, Layout, namesOf, storedLayers } from './storage/layout.ts';
-import { isTrialKey } from './storage/trial-record.ts';
-import { Verdicts } from './storage/verdicts.ts';
-import { ActiveSettings, type Stop } from './validation/active-settings.ts';
-import { type Accepted, type Refused, refusal, SchemaValidator, type SchemaValidatorInit } from './validation/schema-validator.ts';
-import { isPlain, type PartialSettings, type Setting, type SettingPath } from './values/setting.ts';
-import { fromVariable, valueFields } from './values/typed-text.ts';
+import { byKey, type Layers, Layout, namesOf, storedLayers, withChanges } from './storage/layout.ts';
+import { withoutTrial } from './storage/trial-record.ts';
+import { ActiveSettings } from './validation/active-settings.ts';
+import { type JsonSchema, jsonSchemaOf } from './validation/json-schema.ts';
+import { type Accepted, type Refused, refusal, SchemaValidator } from './validation/schema-validator.ts';
+import { isPlain, type PartialSettings, type SettingPath } from './values/setting.ts';
 
 export interface ConfigReportOptions {
   /**
@@ -65,9 +63,9 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    */
   readonly secretFiles?: { readonly [Path in SettingPath<SchemaInput<Schema>>]?: string | undefined } | undefined;
   /**
-   * Default: publishes the schema, the secret paths and, after 5 s, the changes that this process accepts or refuses, but no value.
+   * Default: publishes the schema, the secret paths and the changes that this process accepts or refuses, but no value.
    * `true` adds the values outside of the store without their secrets, and the messages of the schema, and takes part in trials.
-   * `false` publishes nothing. A report never delays or fails the service.
+   * `false` publishes no report. A report never delays or fails the service.
    */
   readonly report?: boolean | ConfigReportOptions | undefined;
   /**
@@ -97,11 +95,6 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    * and is readable only by its owner. Default: none. A start then waits for the store.
    */
   readonly cache?: string | undefined;
-  /**
-   * Rejects with `invalid-value` rather than start with only the valid settings of a transaction. A process that has already started,
-   * with `lazy` or from its cache, keeps its settings instead, and is not synced. With false, it uses the valid settings and warns. Default: true.
-   */
-  readonly atomic?: boolean | undefined;
   /** Paths of secret values, which are omitted from errors, logs, the history and the journal. Default: none. */
   readonly secret?: readonly SettingPath<SchemaInput<Schema>>[] | undefined;
   /** Values for tests. Store, files, variables and cache are then not used, and the client may be `undefined`. Default: none. */
@@ -119,7 +112,6 @@ const configTable = new OptionTable<ConfigOptions>('config', {
   instance: anything,
   env: anything,
   cache: anything,
-  atomic: aBoolean,
   secret: rule("a list of paths, such as ['db.password']", Array.isArray),
   fixed: settingsByName,
   expand: aBoolean,
@@ -137,7 +129,8 @@ const reportTable = OptionTable.nested<ConfigReportOptions>('report', { jsonSche
 /**
  * Loads the settings of a service and follows their changes. Later layers override earlier ones: defaults, a file, the store (for
  * all services, an environment, the service, and one instance of it), secret files, and environment variables. The schema
- * validates the merged result. Invalid changes are not used.
+ * validates the merged result. While it refuses that, the process uses its last good copy of the stored settings, and all later changes
+ * wait for the correction.
  *
  * With `cache`, and a client connected with `lazy`, a service can start while the store is down.
  *
@@ -167,7 +160,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   given: ConfigOptions<Schema>,
 ): Promise<Config<SchemaOutput<Schema>, SchemaInput<Schema>>> {
   const options = checkOptions(given);
-  const { schema, fixed, environment = 'default', instance, report, timeoutMs, signal, lazy } = options;
+  const { schema, fixed, environment = 'default', instance, timeoutMs, signal, lazy } = options;
   if (client === undefined && fixed === undefined)
     throw invalidArgument('config needs the client returned by connect, or the option fixed');
   if (client !== undefined && client !== null) assertClient(client);
@@ -182,57 +175,38 @@ async function openConfig<Schema extends StandardSchemaV1>(
     ...local,
     secret: (options.secret ?? []).map(namesOf),
   });
-  const onRejected = (count: number): void => context.metrics?.settingsRejected?.(service, count);
-  const isAtomic = options.atomic !== false;
-  const active = new ActiveSettings({ service, layout, validator, runtime, onRejected, isAtomic });
-  const verdicts = new Verdicts();
-  const jsonSchema = typeof report === 'object' ? report.jsonSchema : undefined;
-  const reporter =
-    fixed === undefined && report !== false
-      ? new Reporter({
-          client: namespace,
-          names,
-          active,
-          verdicts,
-          validator,
-          schema,
-          jsonSchema,
-          verify: options.verify,
-          isAtomic,
-          isBare: report === undefined,
-          declaresSecrets: (options.secret ?? []).length > 0,
-        })
-      : undefined;
-  const lifetime: Lifetime = new Lifetime(`the configuration of ${service}`, () =>
-    Promise.all([reporter?.close(), follower?.close() ?? active.end()]),
-  );
+  const active: ActiveSettings<SchemaOutput<Schema>> = new ActiveSettings({
+    service,
+    layout,
+    validator,
+    runtime,
+    readCopy: () => copy?.read(),
+    onDecided() {
+      copy?.update();
+      follower?.onDecided();
+      reporter?.decided();
+    },
+    onRejected: (count) => context.metrics?.settingsRejected?.(service, count),
+  });
+  const lifetime: Lifetime = new Lifetime(`the configuration of ${service}`, () => {
+    copy?.close();
+    return Promise.all([reporter?.close(), follower?.close() ?? active.end()]);
+  });
   const close = (): Promise<void> => lifetime.close();
-  const follower =
-    fixed === undefined
-      ? new StoreFollower({
-          client: namespace,
-          service,
-          layout,
-          active,
-          cache: options.cache === undefined ? undefined : new LastGood(options.cache, runtime),
-          verdicts,
-          readWitnesses: (stored) => readWitnesses(namespace, names, stored, active),
-          onDecided: (revision) => reporter?.decided(revision),
-          onStop: ({ settings }, revision) => (settings.length > 0 ? reporter?.refusals.stoppedBy(settings, revision) : undefined),
-          onEnd: () => void close(),
-        })
-      : undefined;
+  const { copy, follower, reporter } =
+    fixed === undefined ? storeParts({ client: namespace, names, active, validator, close }, options) : {};
   try {
     if (follower === undefined) active.setSynced(true);
-    const refused: (Refused & Partial<Stop>) | undefined = await (follower?.open({ timeoutMs, signal, lazy }) ?? active.restore(new Map()));
+    const refused = follower === undefined ? await active.restore(new Map()) : undefined;
+    await follower?.open({ timeoutMs, signal, lazy });
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);
-    if (refused !== undefined) throw refusal(refused.summary ?? `${service} has no valid settings`, refused);
-    const issues = active.accepted?.value.blanks ?? [];
-    if (issues.length > 0) {
-      await reporter?.refusals.noteBlanks();
-      throw refusal(`${service} cannot start`, { issues });
+    if (active.accepted === undefined) {
+      const cause = refused ?? active.refusal ?? { issues: [] };
+      if (!isCausedByStore(cause, active)) throw refusal(`${service} has no valid settings`, cause);
+      const why = copy?.whyMissing === undefined ? '' : `, and no last good copy of them (${copy.whyMissing})`;
+      await reporter?.failed();
+      throw refusal(`${service} has no valid settings${why}, so correct the store or the schema`, cause);
     }
-    active.hasStarted = true;
   } catch (error) {
     await close();
     throw withCaller(error);
@@ -241,19 +215,59 @@ async function openConfig<Schema extends StandardSchemaV1>(
   if (follower === undefined) lifetime.closeOnCancel(signal);
   reporter?.start();
   const { mounted } = local;
-  const onDecided = (): void => {
-    follower?.onSecretFiles();
-    reporter?.decided();
-  };
-  if (mounted.length > 0) void followSecretFiles({ runtime, active, mounted, signal: lifetime.signal, onDecided });
+  if (mounted.length > 0) void followSecretFiles({ runtime, active, mounted, signal: lifetime.signal });
   const store = follower === undefined ? fixedStore(active) : etcdStore(namespace);
   const read = async (at?: bigint): Promise<Layers> => {
     const { revision, keys } = await store.read(layout.targets, { revision: at });
-    return { revision, stored: byKey([...keys.values()].filter(({ key }) => !isTrialKey(key))) };
+    return { revision, stored: withoutTrial(byKey(keys.values())) };
   };
   const accepted = active.accepted as LiveValue<Accepted<SchemaOutput<Schema>>>;
   const journaled = follower === undefined ? undefined : namespace;
   return new Config({ feeds: namespace, client: journaled, runtime, store, read, follower, layout, validator, active, accepted, close });
+}
+
+interface StorePartsInit<T> {
+  readonly client: Namespace;
+  readonly names: readonly string[];
+  readonly active: ActiveSettings<T>;
+  readonly validator: SchemaValidator<T>;
+  close(): Promise<void>;
+}
+
+/** Creates the parts that use the store. */
+function storeParts<T>(
+  { client, names, active, validator, close }: StorePartsInit<T>,
+  { schema, report, verify, secret = [], cache }: ConfigOptions,
+): { readonly copy?: LastGoodCopy; readonly follower?: StoreFollower<T>; readonly reporter?: Reporter | undefined } {
+  const given = typeof report === 'object' ? (report.jsonSchema as JsonSchema | null | undefined) : undefined;
+  // Both are computed on demand, because they would delay the start.
+  const jsonSchema = once(() => (given === undefined ? jsonSchemaOf(schema) : given));
+  const program = once(() => programOf(client, validator, jsonSchema()));
+  const copy = new LastGoodCopy({ client, names, active, program, onState: () => reporter?.decided() });
+  const reporting = { verify, isBare: report === undefined, declaresSecrets: secret.length > 0 };
+  const reporter = report === false ? undefined : new Reporter({ client, names, active, validator, jsonSchema, copy, ...reporting });
+  const follower = new StoreFollower({
+    client,
+    names,
+    active,
+    cache: cache === undefined ? undefined : new LastGood(cache, client.runtime),
+    onGap: () => copy.forget(),
+    onEnd: () => void close(),
+  });
+  return { copy, follower, reporter };
+}
+
+function once<T>(compute: () => T): () => T {
+  let known: { readonly value: T } | undefined;
+  return () => {
+    known ??= { value: compute() };
+    return known.value;
+  };
+}
+
+/** Returns whether a stored setting is invalid, or all settings together while the store has some. */
+function isCausedByStore({ issues }: Refused, { actual }: ActiveSettings<unknown>): boolean {
+  return issues.some(({ path, setting }) => setting?.revision !== undefined || (path.length === 0 && actual.size > 0));
 }
 
 function checkOptions<Schema extends StandardSchemaV1>(given: ConfigOptions<Schema>): ConfigOptions<Schema> {
@@ -272,37 +286,9 @@ function checkOptions<Schema extends StandardSchemaV1>(given: ConfigOptions<Sche
   return options;
 }
 
-/** Reads the layers that are not in the store. */
-async function localLayers(options: ConfigOptions): Promise<Pick<SchemaValidatorInit<unknown>, 'below' | 'mounted' | 'variables'>> {
-  const { fixed, file, expand, env = {}, envFile = [], secretFiles = {} } = options;
-  const defaults = wholeLayer(options.defaults);
-  if (fixed !== undefined) return { below: [...defaults, ...wholeLayer(fixed)], mounted: [], variables: [] };
-  const variables = await readVariables([envFile].flat());
-  const fromFile = file === undefined ? undefined : await readConfigFile(file, expand === true ? variables : undefined);
-  const referring = expand === undefined ? referringPaths(fromFile?.value, variables).slice(0, 10) : [];
-  if (referring.length > 0)
-    throw invalidArgument(
-      `${file} refers to variables in ${referring.join(', ')}: pass expand: true to replace them, or expand: false to keep the text`,
-    );
-  const files = Object.entries(secretFiles).flatMap(([path, key]) => (key === undefined ? [] : [{ path: namesOf(path), key }]));
-  return {
-    below: fromFile === undefined ? defaults : [...defaults, fromFile],
-    mounted: await Promise.all(files.map(readSecretFile)),
-    variables: Object.entries(env).map(([key, path]) => {
-      const text = variables(key);
-      const fields = valueFields(text === undefined ? undefined : fromVariable(text));
-      return { layer: 'env', key, revision: undefined, by: undefined, path: namesOf(path), ...fields };
-    }),
-  };
-}
-
 function fixedStore(active: ActiveSettings<unknown>): KeyStore {
-  return memoryStore(({ revision }, writes) =>
-    active.decide(new Map([...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision }]))),
-  );
-}
-
-function wholeLayer(value: unknown): readonly Setting[] {
-  if (value === undefined) return [];
-  return [{ layer: 'defaults', key: undefined, revision: undefined, by: undefined, path: [], value }];
+  return memoryStore(({ revision }, writes) => {
+    const changes = [...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision }] as const);
+    return active.decide({ revision, stored: withChanges(active.actual, new Map(changes)) });
+  });
 }

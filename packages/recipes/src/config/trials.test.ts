@@ -354,7 +354,10 @@ test('a secret value shows nowhere', async () => {
   const second = await f.c.run((await f.start({}, { login: 'hunter2' })).result);
   expect(second.outcome).toBe('failed');
   const others = await f.c.run(f.client.list(prefix('conclave/')));
-  const texts = others.kvs.filter(({ key }) => key !== `${layer}login`).map(({ value }) => value);
+  const { true: copies = [], false: rest = [] } = Object.groupBy(others.kvs, ({ key }) => `${key.startsWith('conclave/last-good/')}`);
+  // The copy has the stored value, but never a tried one.
+  expect(copies).toMatchObject([{ value: expect.not.stringContaining('hunter2') }]);
+  const texts = rest.filter(({ key }) => key !== `${layer}login`).map(({ value }) => value);
   expect(JSON.stringify([shown, second, texts, await f.changes()])).not.toMatch(/hunter2|opensesame/);
 });
 

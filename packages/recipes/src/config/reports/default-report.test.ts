@@ -3,10 +3,10 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ConfigOptions, config } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, ConclaveError, prefix, put } from '@conclave/sdk';
+import { type Client, ConclaveError, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
-import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
+import { afterEach, beforeEach, expect, test, vi } from 'vitest';
 import { z } from 'zod';
 
 const schema = z.object({
@@ -27,7 +27,7 @@ afterEach(async () => {
 });
 
 const stored = () => c.run(client.list(prefix('conclave/')));
-const kinds = async () => (await stored()).kvs.map(({ key }) => key.split('/')[3]);
+const kinds = async () => (await c.run(client.list(prefix('conclave/config/')))).kvs.map(({ key }) => key.split('/')[3]);
 
 async function run(options: Partial<ConfigOptions>, ms: number, own = client) {
   const settings = await c.run(config(own, 'cart', { schema, ...options }));
@@ -77,13 +77,13 @@ test('no value of the schema, of a local layer or of a message reaches the store
   ]);
 });
 
-test('a short script writes its schema and marks once, and no record', async () => {
+test('a short script writes its schema, its marks and its copy once, and leaves no record', async () => {
   await c.run((await run({ secret: ['login'] }, 4_000)).close());
-  const { revision } = await stored();
+  const { kvs } = await stored();
   expect(await kinds()).toEqual(['schema', 'secret']);
   await c.run((await run({ secret: ['login'] }, 4_000, await c.client({ identity: { pid: 2 } }))).close());
   await c.advance(10_000);
-  expect((await stored()).revision).toBe(revision);
+  expect((await stored()).kvs).toEqual(kvs);
 });
 
 test.each([
@@ -164,7 +164,7 @@ test.each([
   expect(denials).toBeGreaterThan(0);
   expect(denials).toBeLessThanOrEqual(2);
   expect(warn).toHaveBeenCalledTimes(warnings);
-  expect(await c.run(client.lease.list())).toEqual([]);
+  expect(await c.run(client.lease.list())).toEqual((await c.run(client.list(prefix('conclave/last-good/')))).kvs.map(({ lease }) => lease));
 });
 
 test.each([undefined, true])('names within a declared secret stay out of the store (report: %s)', async (report) => {
@@ -195,66 +195,21 @@ test('a script that has started without the store does not wait for it at its en
   expect(own.runtime.monotonic() - before).toBeLessThan(500);
 });
 
-test.each([false, true])('the doctor is critical while an empty variable meets a stored value (running: %s)', async (isRunning) => {
+test('the doctor is critical after an empty variable above a stored value has stopped a start', async () => {
   vi.stubEnv('CART_LOGIN', '');
-  const options = { env: { CART_LOGIN: 'login' } } as Partial<ConfigOptions>;
-  const ops = operations(client);
-  const stops = async () => (await c.run(ops.doctor.check())).findings.filter(({ code }) => code === 'setting-stops-start');
-  if (isRunning) await run(options, 100);
+  const stops = async () => (await c.run(operations(client).doctor.check())).findings.filter(({ code }) => code === 'setting-stops-start');
   await c.run(client.put('conclave/config/1/service/default/cart/login', 'ada'));
-  await c.advance(6_000);
-  if (!isRunning) {
-    const warn = vi.spyOn(client.runtime.log, 'warn');
-    await expect(run(options, 0)).rejects.toThrow('CART_LOGIN');
-    expect(warn).not.toHaveBeenCalled();
-  }
+  const warn = vi.spyOn(client.runtime.log, 'warn');
+  await expect(run({ env: { CART_LOGIN: 'login' } } as Partial<ConfigOptions>, 0)).rejects.toThrow('CART_LOGIN');
+  expect(warn).not.toHaveBeenCalled();
   expect(await stops()).toMatchObject([{ severity: 'critical' }]);
   await c.run(client.delete('conclave/config/1/service/default/cart/login'));
   expect(await stops()).toEqual([]);
 });
 
-describe('the doctor and a script that cannot start', () => {
-  const stops = async () => (await c.run(operations(client).doctor.check())).findings.filter(({ code }) => code === 'setting-stops-start');
-  const script = async (own: ConfigOptions['schema']): Promise<void> => {
-    const process = await c.client();
-    await c.run(config(process, 'cart', { schema: own }).finally(() => process.close()));
-  };
-  const failWith = async (own: ConfigOptions['schema']): Promise<void> => {
-    await c.run(operations(client).config.import('cart', { name: 'cart.json', text: '{ "limit": 50, "mode": "fast", "region": "eu" }' }));
-    await script(schema);
-    await expect(script(own)).rejects.toMatchObject({ code: 'invalid-value' });
-  };
-
-  test.each([
-    ['corrected', z.object({ limit: z.number() })],
-    ['corrected, and renames the setting', z.object({ limit: z.number() }).transform(({ limit }) => ({ max: limit }))],
-  ])('is critical until it has run with a schema that is %s', async (_, corrected) => {
-    await failWith(z.object({ limit: z.number().max(5) }));
-    await script(schema);
-    await script(z.object({ mode: z.string() }));
-    expect(await stops()).toMatchObject([{ severity: 'critical' }]);
-    await script(corrected);
-    expect(await stops()).toEqual([]);
-  });
-
-  test('stays critical for one instance after another has run with a new schema', async () => {
-    const layer = 'conclave/config/1/instance/default/cart/a/';
-    await c.run(
-      client
-        .txn()
-        .then(put(`${layer}limit`, '500'), put(`${layer}mode`, '"fast"'))
-        .commit(),
-    );
-    await expect(c.run(config(client, 'cart', { schema, instance: 'a' }))).rejects.toMatchObject({ code: 'invalid-value' });
-    await script(z.object({ other: z.string().optional() }));
-    expect(await stops()).toMatchObject([{ severity: 'critical' }]);
-  });
-
-  test('is content once one cause is corrected in the store, and the other in the code', async () => {
-    await failWith(z.object({ limit: z.number().max(5), mode: z.literal('slow') }));
-    await c.run(operations(client).config.set('cart', 'mode', 'slow'));
-    expect(await stops()).toMatchObject([{ severity: 'critical' }]);
-    await script(z.object({ limit: z.number(), mode: z.literal('slow') }));
-    expect(await stops()).toEqual([]);
-  });
+test('the doctor stays critical for an instance that cannot start, although another one can', async () => {
+  await c.run(client.put('conclave/config/1/instance/default/cart/a/limit', '500'));
+  await expect(run({ instance: 'a' }, 0)).rejects.toMatchObject({ code: 'invalid-value' });
+  await run({ instance: 'b' }, 1_000);
+  expect((await c.run(operations(client).doctor.check())).findings).toMatchObject([{ code: 'setting-stops-start', severity: 'critical' }]);
 });

@@ -75,7 +75,7 @@ export class Participant implements TrialLayer<unknown> {
     return this.#joined?.record;
   }
 
-  async apply(actual: Stored, inUse: Stored): Promise<Accepted<unknown> | undefined> {
+  async apply(actual: Stored): Promise<Accepted<unknown> | undefined> {
     const { names, active } = this.#init;
     const record = this.#isClosed ? undefined : trialIn(actual, names);
     const isNamed = record !== undefined && this.#isNamedBy(record);
@@ -90,7 +90,7 @@ export class Participant implements TrialLayer<unknown> {
     const lease = this.#init.lease();
     if (lease?.state !== 'held') return this.#refuse(cutOff);
     if (isNew) this.#watchStore(joined, lease);
-    const content = withChanges(inUse, changesOfTrial(record.edits, names, inUse, joined.revision));
+    const content = withChanges(actual, changesOfTrial(record.edits, names, actual, joined.revision));
     const result = await active.validate(content);
     if (this.#joined !== joined) return undefined;
     if (result.issues !== undefined) {
@@ -105,7 +105,7 @@ export class Participant implements TrialLayer<unknown> {
   /** Joins a trial that has named the report before the store's answer to its creation arrived. */
   async onCreated(): Promise<void> {
     const { active, names } = this.#init;
-    if (active.actual.has(trialKeyOf(names))) await active.decide(new Map());
+    if (active.actual.has(trialKeyOf(names))) await active.decide();
   }
 
   /** Returns to the old value, and takes part in no further trial. */

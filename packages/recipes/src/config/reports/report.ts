@@ -3,7 +3,6 @@ import { type ProcessInfo, processIn, timeIn } from '../../core/identity.ts';
 import { type Problem, parseRecord } from '../../core/listings/listing.ts';
 import { type LayerAddress, namesIn, namesOf, prefixBelow, root } from '../storage/layout.ts';
 import { Secrets } from '../storage/secrets.ts';
-import { type Verdict, verdictsIn } from '../storage/verdicts.ts';
 import type { JsonSchema } from '../validation/json-schema.ts';
 import { type ConfigLayer, depthMax, isPlain, isTooDeep } from '../values/setting.ts';
 
@@ -25,12 +24,26 @@ export interface SettingIssue {
   readonly reason: string;
 }
 
-/** Transaction that a process has not accepted. */
+/** Transaction that waits, because a process refuses the store. */
 export interface Refusal {
   readonly revision: string;
-  /** False once its settings were changed again. */
-  readonly isOpen: boolean;
+  /** Invalid settings, which may be those of another transaction. */
   readonly issues: readonly SettingIssue[];
+}
+
+/** Settings that a process keeps while it refuses the store. */
+interface KeptSettings {
+  /** Revision at which the store had them; 0 if they come from the cache or a lazy start. */
+  readonly revision: string;
+  /** Program whose last good copy it uses; null if there is none for a new process. */
+  readonly program: string | null;
+}
+
+/** Content of the key `process/<environment>/<service>/stopped-<program>/layers`, on a lease. Readers of reports skip that ending. */
+export interface FailedStart extends Pick<ProcessRecord, 'instance' | 'revision' | 'keys' | 'issues'> {
+  /** Environment and service. */
+  readonly names: readonly string[];
+  readonly process: ProcessInfo | null;
 }
 
 /** Answer of a process to a trial in which it takes part. */
@@ -48,8 +61,6 @@ export interface VersionRecord {
   readonly layers: readonly LocalValue[];
   /** Set if it was reported by default. It then has no values, and may be that of a script, so it binds only while a process has it. */
   readonly isBare?: boolean | undefined;
-  /** Set if its processes do not start with part of a transaction. Missing up to 0.8.0. */
-  readonly isAtomic?: boolean | undefined;
 }
 
 /** Content of the key `process/<environment>/<service>/<id>`, on a lease. The key `…/layers` has its list of {@link LocalValue}. */
@@ -60,13 +71,12 @@ export interface ProcessRecord {
   readonly since: string | null;
   /** Revision up to which the process has accepted or refused all changes. */
   readonly revision: string;
-  /** Revision at which the process first read the store. */
-  readonly firstRevision: string;
-  /** Verdicts by revision, including those from before its start. */
-  readonly verdicts: ReadonlyMap<bigint, Verdict>;
   /** Number of keys in its layers at that revision. Shows whether it has seen a deletion. */
   readonly keys: number;
+  /** Newest first. */
   readonly refusals: readonly Refusal[];
+  /** Set while it refuses the store. Missing up to 0.9.0, whose processes take later changes. */
+  readonly kept: KeptSettings | undefined;
   readonly issues: readonly SettingIssue[];
   /** False without `report: true`. */
   readonly hasTrials: boolean;
@@ -97,9 +107,8 @@ export interface ServiceReport {
 }
 
 export const layersSuffix = '/layers';
-/** Number of open refusals in a report, and of closed ones. */
-export const refusalsMax = 10;
 
+const failedStartKey = new RegExp(`^${root}process/([^/]+)/([^/]+)/stopped-\\w+${layersSuffix}$`);
 const localLayers: readonly unknown[] = ['defaults', 'file', 'secret-file', 'env'];
 /** Records that are parsed already, with their problems. A feed passes the same objects again. */
 const parsed = new WeakMap<KeyValue, { readonly record: unknown; readonly problems: readonly Problem[] }>();
@@ -150,6 +159,24 @@ export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): readon
   return [...reports].sort(([one], [other]) => (one < other ? -1 : 1)).map(([, report]) => report);
 }
 
+export function failedStartKeyOf(names: readonly string[], program: string): string {
+  return `${prefixBelow('process', names.slice(0, 2))}stopped-${program}${layersSuffix}`;
+}
+
+/** Returns the failed starts among some keys. */
+export function failedStartsIn(kvs: readonly KeyValue[]): readonly FailedStart[] {
+  let secrets: Secrets | undefined;
+  return kvs.flatMap((kv) => {
+    const [, environment = '', service = ''] = failedStartKey.exec(kv.key) ?? [];
+    const names = namesIn([environment, service]);
+    const record = names && parseOnce(kv, [], toProcess);
+    if (names === undefined || record === undefined) return [];
+    const known = secrets ?? new Secrets(kvs);
+    secrets = known;
+    return [{ ...withMessages(record, (message) => known.withoutQuotes(names, message)), names }];
+  });
+}
+
 function withMessages<T extends ProcessRecord>(record: T, shown: (message: string) => string): T {
   const { issues, refusals, trial } = record;
   const inIssues = (all: readonly SettingIssue[]): SettingIssue[] => all.map(({ path, reason }) => ({ path, reason: shown(reason) }));
@@ -175,13 +202,13 @@ function parseOnce<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) =
 }
 
 function toVersion(json: unknown): Omit<ReportedVersion, 'version' | 'key'> {
-  const { schema, layers, isBare, isAtomic } = Object(json);
+  const { schema, layers, isBare } = Object(json);
   if (schema !== null && !isPlain(schema)) throw new TypeError('the report of a version needs a schema, as an object or null');
-  return { schema, layers: toLayers(layers), isBare: isBare === true, isAtomic: isAtomic === true, process: processIn(json) };
+  return { schema, layers: toLayers(layers), isBare: isBare === true, process: processIn(json) };
 }
 
 function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'layers'> {
-  const { instance, version, since, revision, firstRevision, verdicts, keys, refusals, issues, hasTrials, trial, isClosing } = Object(json);
+  const { instance, version, since, revision, keys, refusals, kept, issues, hasTrials, trial, isClosing } = Object(json);
   if (typeof version !== 'string' || !Number.isSafeInteger(keys)) throw new TypeError('the report of a process needs version and keys');
   return {
     process: processIn(json),
@@ -189,14 +216,14 @@ function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'l
     version,
     since: timeIn(since),
     revision: toDigits(revision),
-    firstRevision: toDigits(firstRevision ?? revision),
-    verdicts: verdictsIn(verdicts),
     keys,
-    refusals: listOf(refusals).map((one) => ({
-      revision: toDigits(one['revision']),
-      isOpen: one['isOpen'] === true,
-      issues: toIssues(one['issues']),
-    })),
+    refusals: listOf(refusals)
+      .filter((one) => one['isOpen'] === true)
+      .map((one) => ({ revision: toDigits(one['revision']), issues: toIssues(one['issues']) })),
+    kept:
+      kept === undefined
+        ? undefined
+        : { revision: toDigits(kept.revision), program: typeof kept.program === 'string' ? kept.program : null },
     issues: toIssues(issues),
     hasTrials: hasTrials === true,
     trial: toAnswer(trial),

@@ -43,11 +43,11 @@ test('a wait names the process that lags, and a report is back after an outage',
   expect(warnings.codes()).toEqual([]);
 });
 
-test('a report ends with its client, and nothing is written with report: false', async () => {
+test('a report ends with its client, and there is none with report: false', async () => {
   await using c = await cluster();
   const client = await c.client();
   const own = await c.client();
-  const kinds = async () => (await c.run(client.list(prefix('conclave/')))).kvs.map(({ key }) => key.split('/')[3]);
+  const kinds = async () => (await c.run(client.list(prefix('conclave/config/')))).kvs.map(({ key }) => key.split('/')[3]);
   await c.run(config(own, 'cart', { schema, secret: ['name'], report: false }));
   await c.advance(1_000);
   expect(await kinds()).toEqual([]);
@@ -99,8 +99,9 @@ test('the metric counts the refused settings', async () => {
   const settingsRejected = vi.fn();
   const metrics = new Proxy({} as Metrics, { get: (_, name) => (name === 'settingsRejected' ? settingsRejected : () => undefined) });
   const client = await c.client({ metrics });
-  const settings = await c.run(config(client, 'cart', { schema }));
-  for (const [path, value] of Object.entries({ limit: 'many', name: '', other: '1' })) await c.run(client.put(`${cart}/${path}`, value));
+  const settings = await c.run(config(client, 'cart', { schema: schema.extend({ name: z.string().max(5).optional() }) }));
+  for (const [path, value] of Object.entries({ limit: 'many', name: 'too long', other: '1' }))
+    await c.run(client.put(`${cart}/${path}`, value));
   await c.run(client.delete(`${cart}/limit`));
   await c.advance(1_000);
   await c.run(settings.close());

@@ -1,31 +1,19 @@
-import { hash } from 'node:crypto';
-import {
-  get,
-  isConclaveError,
-  isRetryable,
-  type KeyValue,
-  key as keyOf,
-  type Lease,
-  type Namespace,
-  prefix,
-  put,
-  type StandardSchemaV1,
-} from '@conclave/sdk';
-import { Overdue, onAbort, randomId, sleep } from '@conclave/sdk/internal';
+import { get, isConclaveError, isRetryable, type KeyValue, key as keyOf, type Lease, type Namespace, prefix, put } from '@conclave/sdk';
+import { Overdue, onAbort, randomId, randomLeaseId, sleep, within } from '@conclave/sdk/internal';
 import { beforeClose } from '../../core/closing.ts';
 import { processOf } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { Lifetime } from '../../core/lifetime.ts';
-import { authorKeyOf, isAuthorKey, Layout, prefixBelow } from '../storage/layout.ts';
+import { digestOf } from '../storage/copy-record.ts';
+import { authorKeyOf, Layout, prefixBelow } from '../storage/layout.ts';
 import { markIn, marksFor, secretKeyOf } from '../storage/secrets.ts';
-import type { Verdicts } from '../storage/verdicts.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
-import { type JsonSchema, jsonSchemaOf } from '../validation/json-schema.ts';
-import type { SchemaValidator } from '../validation/schema-validator.ts';
+import type { JsonSchema } from '../validation/json-schema.ts';
+import { type ConfigIssue, type SchemaValidator, toIssue } from '../validation/schema-validator.ts';
+import type { Setting } from '../values/setting.ts';
 import { Participant, type Verify } from './participant.ts';
 import { Redaction } from './redaction.ts';
-import { RefusalKeeper } from './refusal-keeper.ts';
-import { layersSuffix, type ProcessRecord, type Refusal, refusalsMax, reportsIn, type VersionRecord } from './report.ts';
+import { failedStartKeyOf, layersSuffix, type ProcessRecord, reportsIn, type SettingIssue, type VersionRecord } from './report.ts';
 
 /** Time for which the report of a crashed process remains. */
 const ttlSeconds = 10;
@@ -35,9 +23,11 @@ const paceMs = 100;
 const yieldFactor = 20;
 const yieldMsMax = 15_000;
 const retryMs = 2_000;
-/** Time after which a process writes its record by default, so that a short script needs no lease. */
-const scriptMs = 5_000;
-/** Time for which `close` waits for the store to remove the report. */
+/** Time for which the record of a failed start remains. */
+const failedStartSeconds = 600;
+/** Number of waiting transactions in a report. */
+const refusalsMax = 10;
+/** Time for which `close` waits for the store to remove the report, and a failed start for the store to take its cause. */
 const revokeMs = 1_000;
 /** Number of versions that a service keeps, beside those of its running processes. */
 const versionsMax = 10;
@@ -52,25 +42,15 @@ export interface ReporterInit {
   /** Environment, service, and the instance if there is one. */
   readonly names: readonly string[];
   readonly active: ActiveSettings<unknown>;
-  readonly verdicts: Verdicts;
   readonly validator: SchemaValidator<unknown>;
-  readonly schema: StandardSchemaV1;
-  /** Replaces the JSON Schema of `schema`. */
-  readonly jsonSchema: object | null | undefined;
+  /** Returns the JSON Schema: undefined if the library gives none, and null if the user wants none. */
+  jsonSchema(): JsonSchema | null | undefined;
+  readonly copy: { readonly program: string; readonly whyMissing: string | undefined };
   readonly verify: Verify<unknown> | undefined;
   /** Set without the option `report`. The process then publishes no value, takes part in no trial, and gives up quietly. */
   readonly isBare: boolean;
-  readonly isAtomic: boolean;
   /** Set if the option `secret` names a path. */
   readonly declaresSecrets: boolean;
-}
-
-/** Refused change of a key. */
-interface RefusedKey extends Refusal {
-  /** Revision of the refused value; undefined for a deletion. */
-  readonly written: bigint | undefined;
-  /** Revision of the refused value, or of the first refused deletion. A repeated deletion raises only `revision`. */
-  readonly since: bigint;
 }
 
 /** Keeps the report of a process in the store, in the background. */
@@ -83,12 +63,10 @@ export class Reporter {
   readonly #participant: Participant;
   readonly #redaction: Redaction;
   readonly #overdue: Overdue;
-  readonly refusals: RefusalKeeper;
-  #refused = new Map<string, RefusedKey>();
-  /** Refusals whose keys were changed again, newest first. */
-  #past: readonly Refusal[] = [];
+  /** Revision at which each waiting deletion without an author key was first seen. */
+  #deletedAt: ReadonlyMap<string, bigint> = new Map();
   /** Undefined until the store has answered. */
-  #acceptance: (Pick<ProcessRecord, 'revision' | 'firstRevision' | 'keys' | 'refusals' | 'issues'> & { verdicts: object }) | undefined;
+  #acceptance: Pick<ProcessRecord, 'revision' | 'keys' | 'refusals' | 'kept' | 'issues'> | undefined;
   /** Returns the current report. Undefined until the schema is described. */
   #record: (() => string) | undefined;
   #lease: Lease | undefined;
@@ -98,7 +76,7 @@ export class Reporter {
   #areSecretsMarked = false;
   /** Messages of the report when the marks were last read. */
   #checkedMessages = '[]';
-  /** Number of secret paths with which the earlier messages were masked. */
+  /** Number of secret paths with which the answer to a trial was masked. */
   #secretCount = 0;
   #wake = (): void => undefined;
 
@@ -109,7 +87,6 @@ export class Reporter {
     this.#key = prefixBelow('process', names.slice(0, 2)) + id;
     const redaction = new Redaction(init.validator, isBare);
     this.#redaction = redaction;
-    this.refusals = new RefusalKeeper(init, this.#life.signal);
     this.#participant = new Participant({
       client,
       names,
@@ -140,8 +117,9 @@ export class Reporter {
     });
   }
 
-  /** Notes the decisions about all changes up to a revision. Default: the same revision as before. */
-  decided(revision: bigint | string | undefined = this.#acceptance?.revision): void {
+  /** Takes note of the latest decision. */
+  decided(): void {
+    const { revision } = this.#init.active;
     try {
       if (revision !== undefined) this.#recordDecisions(revision);
     } catch (error) {
@@ -149,6 +127,24 @@ export class Reporter {
       this.#lastError = error;
       this.#warn('a refused setting cannot be described: correct or delete it');
     }
+  }
+
+  /** Records that the stored settings have stopped the start, for the doctor. Never rejects. */
+  async failed(): Promise<void> {
+    const { client, names, active, copy } = this.#init;
+    const issues = this.#shown((active.refusal?.issues ?? []).map((issue) => toIssue('invalid-value', issue)));
+    const record = { ...processOf(client), instance: names[2], version: '', ...this.#acceptance, refusals: [], issues };
+    const lease = randomLeaseId(client.runtime);
+    const write = async (): Promise<void> => {
+      await client.lease.grantById(lease, failedStartSeconds);
+      await client.put(failedStartKeyOf(names, copy.program), JSON.stringify(record), { lease });
+    };
+    // The caller gets the refusal in any case.
+    await within(
+      client.runtime,
+      revokeMs,
+      write().catch(() => undefined),
+    );
   }
 
   /** Removes the report of this process. If the store does not answer, the report ends with its lease. */
@@ -176,49 +172,41 @@ export class Reporter {
     await client.put(this.#key, this.#record(), { lease, deadlineMs: revokeMs }).catch(() => undefined);
   }
 
-  #recordDecisions(revision: bigint | string): void {
-    const { active, names, verdicts } = this.#init;
-    const { actual, inUse, state, accepted } = active;
-    const stored = state.value.issues.length === 0 ? [] : new Layout(names).settingsOf(actual);
-    const settings = [...stored, ...(accepted?.value.settings ?? [])];
-    const issues = this.#redaction.issues(state.value.issues, settings);
-    const before = this.#refused;
-    this.#refused = new Map();
-    for (const key of actual === inUse ? [] : new Set([...actual.keys(), ...inUse.keys()])) {
-      const written = actual.get(key)?.revision;
-      const used = inUse.get(key)?.revision ?? 0n;
-      if (isAuthorKey(key) || (written ?? 0n) === used) continue;
-      const known = before.get(key);
-      const authoredAt = actual.get(authorKeyOf(key))?.revision ?? 0n;
-      const deletedBefore = known === undefined ? verdicts.deletionOf(key) : known.written === undefined ? known.since : undefined;
-      // The author key has the revision of a deletion, unless that was made by hand.
-      const deletedNow = authoredAt > (known?.written ?? used) ? authoredAt : BigInt(revision);
-      const since = written ?? deletedBefore ?? deletedNow;
-      // A repeated deletion writes only the author key.
-      const at = `${written ?? (authoredAt > since ? authoredAt : since)}`;
-      const own = state.value.issues.filter((issue) => issue.key === key || `${issue.revision}` === at);
-      this.#refused.set(key, {
-        revision: at,
-        isOpen: true,
-        written,
-        since,
-        issues: own.length === 0 ? issues : this.#redaction.issues(own, settings),
-      });
-    }
-    const replaced = [...before].filter(([key, { written }]) => actual.get(key)?.revision !== written);
-    this.#past = distinct([...replaced.map(([, one]) => ({ ...one, isOpen: false })), ...this.#past]);
+  #recordDecisions(revision: bigint): void {
+    const { active, copy } = this.#init;
+    const { issues } = active.state.value;
+    const invalid = this.#shown(issues.filter(({ code }) => code === 'invalid-value'));
     this.#maskAgain();
-    const refused = [...this.#refused].filter(([, { since }]) => verdicts.isRefused(since));
-    this.refusals.update(BigInt(revision), new Map(refused));
     this.#acceptance = {
       revision: `${revision}`,
-      firstRevision: this.#acceptance?.firstRevision ?? `${revision}`,
-      verdicts: verdicts.toJSON(),
-      keys: actual.size,
-      refusals: [...distinct([...this.#refused.values()]), ...this.#past],
-      issues,
+      keys: active.actual.size,
+      // Readers skip an entry without `isOpen`.
+      refusals: this.#waitingRevisions(revision).map((one) => ({ revision: `${one}`, isOpen: true, issues: invalid })),
+      kept: active.refusal && { revision: `${active.usedRevision ?? 0}`, program: copy.whyMissing === undefined ? copy.program : null },
+      issues: this.#shown(issues),
     };
     this.#wake();
+  }
+
+  /** Returns the revisions of the latest transactions that wait, newest first. */
+  #waitingRevisions(now: bigint): readonly bigint[] {
+    const { waiting, refusal } = this.#init.active;
+    const unsigned = [...waiting].filter(([key, one]) => one === undefined && waiting.get(authorKeyOf(key)) === undefined);
+    this.#deletedAt = new Map(unsigned.map(([key]) => [key, this.#deletedAt.get(key) ?? now]));
+    const revisions = new Set([...[...waiting.values()].flatMap((one) => one?.revision ?? []), ...this.#deletedAt.values()]);
+    // A schema can refuse what it has accepted before, if it asks the clock or another system.
+    if (refusal !== undefined && revisions.size === 0) return [now];
+    return [...revisions].sort((one, other) => Number(other - one)).slice(0, refusalsMax);
+  }
+
+  #shown(issues: readonly ConfigIssue[]): readonly SettingIssue[] {
+    return issues.length === 0 ? [] : this.#redaction.issues(issues, this.#settings());
+  }
+
+  /** Returns the settings that a message may quote. */
+  #settings(): readonly Setting[] {
+    const { names, active, validator } = this.#init;
+    return [...new Layout(names).settingsOf(active.actual), ...(active.accepted?.value.settings ?? validator.localSettings)];
   }
 
   /** @param letClose - set if the client waits for the first write before it closes */
@@ -228,20 +216,18 @@ export class Reporter {
     const { signal } = this.#life;
     const since = new Date(runtime.wall()).toISOString();
     const key = this.#key;
-    const due = runtime.monotonic() + scriptMs;
     // Building the report must not delay the start of the service.
     await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
     const description = this.#describe();
     // A default report must not replace a full one with the same schema.
-    const version = hash('sha256', JSON.stringify(isBare ? [description.schema] : description.schema), 'hex').slice(0, 16);
+    const version = digestOf(isBare ? [description.schema] : description.schema);
     const record = (): string => {
       const trials = { hasTrials: !isBare, trial: this.#participant.answer, isClosing: this.#service.isClosing || undefined };
       return JSON.stringify({ ...processOf(client), instance: names[2], version, since, ...this.#acceptance, ...trials });
     };
     this.#record = record;
-    let isCleaned = false;
     // After a failure, the loop tries again and handles the error.
-    const isPublished =
+    let isPublished =
       letClose !== undefined &&
       (await this.#publishChanged(version, description, {}).then(
         () => true,
@@ -251,21 +237,15 @@ export class Reporter {
     while (!signal.aborted && this.#acceptance === undefined) await this.#woken();
     while (!signal.aborted) {
       try {
-        if (isBare && runtime.monotonic() < due) {
-          if (!isPublished) await this.#publishChanged(version, description);
-          await sleep(runtime, Math.max(0, due - runtime.monotonic()), { background: true });
-          if (signal.aborted) return;
-        }
-        // After the wait, another process may have deleted the version as unused.
-        if (isBare) await this.#publishChanged(version, description);
+        if (isBare && !isPublished) await this.#publishChanged(version, description);
+        // While the record is missing, another process may delete the version as unused.
+        isPublished = false;
         const lease = await this.#heldLease();
         if (this.#hasNewMessages()) await this.#learnMarks();
         let text = record();
         let writtenAt = await this.#publish({ description, version, lease, text });
         this.#overdue.set(false);
         if (!signal.aborted) this.#setReported(true);
-        if (!isCleaned) this.refusals.clean();
-        isCleaned = true;
         while (!signal.aborted && lease.state === 'held' && this.#createdAt !== undefined) {
           if (text === record()) await this.#woken();
           else {
@@ -316,16 +296,13 @@ export class Reporter {
     if (validator.learnMarks(marks.filter(({ key }) => markIn(key)?.names[1] === names[1]))) this.decided();
   }
 
-  /** Masks the earlier messages again if a path has become secret since. */
+  /** Masks the answer to a trial again if a path has become secret since. */
   #maskAgain(): void {
-    const { names, active, validator, isBare } = this.#init;
-    const count = validator.secretPaths.length;
-    if (isBare || count === this.#secretCount) return;
-    this.#secretCount = count;
-    const settings = [...new Layout(names).settingsOf(active.actual), ...(active.accepted?.value.settings ?? [])];
-    this.#past = this.#past.map((one) => ({ ...one, issues: this.#redaction.issues(one.issues, settings) }));
+    const count = this.#init.validator.secretPaths.length;
     const { answer } = this.#participant;
-    if (answer?.failure) this.#participant.answer = { ...answer, failure: this.#redaction.message(answer.failure, settings) };
+    if (answer?.failure && count !== this.#secretCount)
+      this.#participant.answer = { ...answer, failure: this.#redaction.message(answer.failure, this.#settings()) };
+    this.#secretCount = count;
   }
 
   async #heldLease(): Promise<Lease> {
@@ -352,8 +329,6 @@ export class Reporter {
     if (kvs[0]?.value.endsWith(JSON.stringify(description).slice(1)) === true) return;
     await client.put(key, JSON.stringify({ ...processOf(client), ...description }), options);
     await this.#deleteOldVersions(options);
-    // A script may have failed to start with its last schema, and ends before it writes a record.
-    await this.refusals.clearStop(description.schema, options);
   }
 
   async #markSecrets(options: Cancellable): Promise<void> {
@@ -413,9 +388,10 @@ export class Reporter {
   }
 
   #describe(): VersionRecord {
-    const { schema: own, jsonSchema = jsonSchemaOf(own), active } = this.#init;
+    const { active } = this.#init;
+    const jsonSchema = this.#init.jsonSchema();
     const fits = (part: unknown): boolean => Buffer.byteLength(JSON.stringify(part)) <= partBytesMax;
-    let schema = jsonSchema === undefined || jsonSchema === null ? null : this.#redaction.schema(jsonSchema as JsonSchema);
+    let schema = jsonSchema === undefined || jsonSchema === null ? null : this.#redaction.schema(jsonSchema);
     if (jsonSchema === undefined) this.#warn('its schema gives no JSON Schema, so changes are not checked: pass one as report.jsonSchema');
     let layers = active.accepted === undefined ? [] : this.#redaction.layers(active.accepted.value);
     if (!fits(schema) || !fits(layers)) {
@@ -423,7 +399,7 @@ export class Reporter {
       schema = null;
       layers = [];
     }
-    return { schema, layers, isBare: this.#init.isBare || undefined, isAtomic: this.#init.isAtomic };
+    return { schema, layers, isBare: this.#init.isBare || undefined };
   }
 
   #fail(error: unknown): void {
@@ -461,10 +437,4 @@ export class Reporter {
       this.#wake = resolve;
     });
   }
-}
-
-/** Returns one refusal for each of the latest transactions, newest first. */
-function distinct(refusals: readonly Refusal[]): readonly Refusal[] {
-  const byRevision = new Map(refusals.map(({ revision, isOpen, issues }) => [revision, { revision, isOpen, issues }]));
-  return [...byRevision.values()].sort((one, other) => Number(other.revision) - Number(one.revision)).slice(0, refusalsMax);
 }

@@ -8,7 +8,10 @@ import { z } from 'zod';
 import { notedCluster } from '../../../test/noted-cluster.ts';
 
 const stored = 'conclave/config/1/service/default/cart/host';
-const refusal = { code: 'invalid-value', message: expect.stringMatching(/host \(CART_HOST\): the variable is empty/) };
+const refusal = {
+  code: 'invalid-value',
+  message: expect.stringMatching(/host \(CART_HOST\): the variable is empty|the variable CART_HOST is empty/),
+};
 let n: Awaited<ReturnType<typeof notedCluster>>;
 let dir: ScratchDir;
 
@@ -64,11 +67,11 @@ test('it is not set if the schema replaces it with catch', async () => {
     expect((await open(z.enum(['db', 'other']).catch('db'), { defaults: { host } })).value).toEqual({ host });
 });
 
-test('a value that is stored later wins, with a warning', async () => {
+test('a value that is stored later is refused, with a warning', async () => {
   const settings = await open(z.string());
   await n.store.run(n.other.put(stored, 'db'));
   await n.store.advance(1_000);
-  expect(settings.value).toEqual({ host: 'db' });
+  expect(settings.value).toEqual({ host: '' });
   expect(n.warnings).toEqual([expect.stringContaining('CART_HOST')]);
 });
 

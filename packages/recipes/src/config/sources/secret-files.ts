@@ -18,7 +18,6 @@ interface Mounts {
   /** Content at the start. */
   readonly mounted: readonly Setting[];
   readonly signal: AbortSignal;
-  onDecided(): void;
 }
 
 /** Reads the value of a setting from the file `key`, by the rules for a variable. A single line loses its line ends. */
@@ -29,7 +28,7 @@ export async function readSecretFile({ path, key = '' }: Pick<Setting, 'path' | 
 }
 
 /** Passes on each new content of the files, until the signal is aborted. */
-export async function followSecretFiles({ runtime, active, mounted, signal, onDecided }: Mounts): Promise<void> {
+export async function followSecretFiles({ runtime, active, mounted, signal }: Mounts): Promise<void> {
   let last = { settings: mounted, unreadable: [] as readonly RefusedSetting[] };
   for (await sleep(runtime, intervalMs, { background: true }); !signal.aborted; await sleep(runtime, intervalMs, { background: true })) {
     const now = await holdingTime(runtime, readAgain(last.settings));
@@ -37,7 +36,7 @@ export async function followSecretFiles({ runtime, active, mounted, signal, onDe
     // A second read shows that no file was being written, and that all files belong to the same update.
     if (!isDeepStrictEqual(now, await holdingTime(runtime, readAgain(last.settings))) || signal.aborted) continue;
     last = now;
-    await active.updateSecretFiles(now.settings, now.unreadable, onDecided);
+    await active.updateSecretFiles(now.settings, now.unreadable);
   }
 }
 

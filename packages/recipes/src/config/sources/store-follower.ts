@@ -1,12 +1,10 @@
 import type { Namespace, View, ViewChange, ViewResync } from '@conclave/sdk';
 import { waitUntil } from '@conclave/sdk/internal';
-import { type LastGood, parseKeys, writeKeys } from '../../core/files/last-good.ts';
+import type { LastGood } from '../../core/files/last-good.ts';
 import { ResilientView, type ResilientViewStart } from '../../core/resilient-view.ts';
-import { byKey, type Layout, type Stored, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
-import { StorePast } from '../storage/store-past.ts';
-import { isTrialKey } from '../storage/trial-record.ts';
-import type { Verdicts, Witnesses } from '../storage/verdicts.ts';
-import type { ActiveSettings, Stop } from '../validation/active-settings.ts';
+import { cacheTextOf, storedInCache } from '../storage/copy-record.ts';
+import { byKey, Layout, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
+import type { ActiveSettings } from '../validation/active-settings.ts';
 import { refusal } from '../validation/schema-validator.ts';
 
 /** Time for which a write waits for the first view, after a start without the store. */
@@ -14,16 +12,12 @@ const firstViewMs = 10_000;
 
 export interface StoreFollowerInit<T> {
   readonly client: Namespace;
-  readonly service: string;
-  readonly layout: Layout;
+  /** Environment, service, and the instance if there is one. */
+  readonly names: readonly string[];
   readonly active: ActiveSettings<T>;
   readonly cache: LastGood | undefined;
-  readonly verdicts: Verdicts;
-  readWitnesses(stored: Stored): Promise<Witnesses | undefined>;
-  /** Called when all changes up to a revision are accepted or refused. */
-  onDecided(revision: bigint): void;
-  /** Called if the process cannot start with the content at a revision. */
-  onStop(stop: Stop, revision: bigint): Promise<void> | undefined;
+  /** Called before content is decided that does not continue the history so far. The store may have been restored. */
+  onGap(): void;
   /** Called when the client was closed, or the signal of the start was aborted. */
   onEnd(): void;
 }
@@ -44,8 +38,6 @@ interface Received {
 export class StoreFollower<T> {
   readonly #init: StoreFollowerInit<T>;
   readonly #resilientView: ResilientView;
-  /** Issues of the content of the latest view, if the process cannot start with it. */
-  #refused: Stop | undefined;
   /** Revisions that were received and are not processed yet. */
   #undecided: Received[] = [];
   #work: Promise<void> | undefined;
@@ -61,15 +53,15 @@ export class StoreFollower<T> {
     this.#init = init;
     this.#resilientView = new ResilientView({
       client: init.client,
-      targets: init.layout.targets,
-      subject: `the settings of ${init.service}`,
+      targets: new Layout(init.names).targets,
+      subject: `the settings of ${init.names[1]}`,
       offersCache: true,
       onView: (view) => this.#beginView(view),
       onChange: (view, change) => this.#onChange(view, change),
       onSynced: (isSynced) => {
         // A caller that waits for `isSynced` must find the changes that it has missed.
         this.#isCatchingUp = isSynced && this.#isDeciding;
-        init.active.setSynced(isSynced && !this.#isCatchingUp && init.active.hasLoaded);
+        init.active.setSynced(isSynced && !this.#isCatchingUp && init.active.usedRevision !== undefined);
         this.#wake();
       },
       onEnd: init.onEnd,
@@ -77,23 +69,22 @@ export class StoreFollower<T> {
   }
 
   get isLoaded(): boolean {
-    return this.#isRestored || this.#init.active.hasLoaded;
+    return this.#isRestored || this.#init.active.usedRevision !== undefined;
   }
 
   /**
-   * Resolves once there are valid settings, from the store or from the cache. Resolves with the issues if there are none.
+   * Resolves once the content of the store is decided, or sooner with a cache or `lazy`.
    *
    * @throws errors of the view
    */
-  async open(start: ResilientViewStart): Promise<Stop | undefined> {
-    const { cache, active, service } = this.#init;
+  async open(start: ResilientViewStart): Promise<void> {
+    const { cache, active, names } = this.#init;
     const isRestored = await this.#restore();
     this.#isRestored = isRestored;
     const refused = start.lazy === true && !isRestored ? await active.restore(new Map()) : undefined;
     if (refused !== undefined)
-      throw refusal(`with the option lazy, ${service} needs valid settings without the store: add defaults, or remove lazy`, refused);
+      throw refusal(`with the option lazy, ${names[1]} needs valid settings without the store: add defaults, or remove lazy`, refused);
     await this.#resilientView.open({ ...start, cache: isRestored ? cache : undefined });
-    return this.#refused;
   }
 
   /**
@@ -115,13 +106,14 @@ export class StoreFollower<T> {
     await this.#work;
   }
 
-  /** Takes note of new content of the secret files, which may have put refused changes into use. */
-  onSecretFiles(): void {
-    const { active, verdicts } = this.#init;
-    if (this.#resilientView.view === undefined || this.#work !== undefined || !active.hasLoaded) return;
-    verdicts.update(active);
+  /** Takes note of a decision, which a change of the copy or of a secret file may have caused. */
+  onDecided(): void {
+    const { cache, active, client, names } = this.#init;
+    if (active.usedRevision === undefined) return;
     this.#updateSynced();
-    this.#save();
+    const text = cache && cacheTextOf(names, active.inUse);
+    if (text !== undefined && text !== this.#saved) cache?.save(text, client);
+    this.#saved = text;
   }
 
   checkAge(): void {
@@ -139,30 +131,16 @@ export class StoreFollower<T> {
   async #beginView(view: View): Promise<void> {
     this.#undecided = [];
     this.#isDeciding = false;
-    const { revision } = view;
-    const begun = this.#begin(byKey(view.values()), revision);
-    this.#work = begun.then(() => {
-      if (this.#resilientView.view === view) this.#init.onDecided(revision);
-      return this.#decideAll(view);
-    });
-    this.#refused = await begun;
-    if (this.#refused === undefined) this.#save();
-  }
-
-  async #begin(stored: Stored, revision: bigint): Promise<Stop | undefined> {
-    const { client, layout, active, verdicts, readWitnesses } = this.#init;
-    const past = new StorePast(client, layout, { revision, stored });
-    const refused = await active.begin(past, async () => verdicts.evidence(active, await readWitnesses(stored)));
-    if (refused !== undefined) await this.#init.onStop(refused, revision);
-    else verdicts.update(active);
-    this.#updateSynced();
-    return refused;
+    this.#init.onGap();
+    const begun = this.#init.active.decide({ revision: view.revision, stored: byKey(view.values()) });
+    this.#work = begun.then(() => this.#decideAll(view));
+    await begun;
   }
 
   #updateSynced(): void {
     const { active } = this.#init;
     const { view, signal } = this.#resilientView;
-    active.setSynced(!signal.aborted && view?.state.state === 'synced' && !this.#isCatchingUp && active.hasLoaded);
+    active.setSynced(!signal.aborted && view?.state.state === 'synced' && !this.#isCatchingUp && active.usedRevision !== undefined);
   }
 
   #onChange(view: View, change: ViewChange | ViewResync): void {
@@ -180,17 +158,11 @@ export class StoreFollower<T> {
 
   /** Processes the received changes, revision by revision. */
   async #decideAll(view: View): Promise<void> {
-    const { active, verdicts } = this.#init;
+    const { active, onGap } = this.#init;
     while (this.#undecided[0]?.isComplete === true && this.#resilientView.view === view && !isOver(view)) {
       const { revision, isResync, changes } = this.#undecided.shift() as Received;
-      // A resync can combine many changes. One invalid setting must not block the others. Nor may a change be laid over nothing.
-      if (isResync || !active.hasLoaded) await this.#begin(withChanges(active.actual, changes), revision);
-      else {
-        await active.decide(changes);
-        verdicts.update(active, { revision, changes });
-      }
-      if (this.#resilientView.view === view) this.#init.onDecided(revision);
-      this.#save();
+      if (isResync) onGap();
+      await active.decide({ revision, stored: withChanges(active.actual, changes) });
     }
     if (this.#resilientView.view !== view) return;
     this.#work = undefined;
@@ -208,27 +180,14 @@ export class StoreFollower<T> {
 
   /** Loads the cache. Resolves with false if there is none, or if its settings are no longer valid. */
   async #restore(): Promise<boolean> {
-    const { cache, active, client, layout, service, verdicts } = this.#init;
-    const cached = await cache?.read(`the settings of ${service}`, (text) => ({
-      stored: byKey(parseKeys(layout.prefixOf('service'), text)),
-      verdicts: JSON.parse(text).verdicts as unknown,
-    }));
+    const { cache, active, client, names } = this.#init;
+    const [, service] = names;
+    const cached = await cache?.read(`the settings of ${service}`, (text) => storedInCache(names, text));
     if (cached === undefined) return false;
-    verdicts.restore(cached.stored, cached.verdicts);
-    if ((await active.restore(cached.stored)) === undefined) return true;
+    if ((await active.restore(cached)) === undefined) return true;
     // This is normal after a change of the schema.
     client.runtime.log.warn({ service }, 'ignoring the cached settings, which are no longer valid');
     return false;
-  }
-
-  #save(): void {
-    const { cache, active, client, layout, verdicts } = this.#init;
-    if (cache === undefined || !active.hasLoaded) return;
-    const lasting = [...active.inUse.values()].filter(({ key }) => !isTrialKey(key));
-    const keys = lasting.map(({ key, value, revision = 0n }) => ({ key, value, modRevision: revision }));
-    const text = writeKeys(layout.prefixOf('service'), keys, { verdicts });
-    if (text !== this.#saved) cache.save(text, client);
-    this.#saved = text;
   }
 }
 

@@ -65,6 +65,11 @@ export function prefixBelow(kind: string, names: readonly string[]): string {
   return `${root}${[kind, ...names.map(namePart)].join('/')}/`;
 }
 
+/** Returns the prefix of the last good copies of the services that read a layer with these names. */
+export function copyPrefixOf(names: readonly string[]): string {
+  return ['conclave/last-good/1', ...names.slice(0, 2).map(namePart), ''].join('/');
+}
+
 /** Returns the prefixes of a layer, of those below it, and of all those above it. */
 export function prefixesAround({ names }: LayerAddress): readonly string[] {
   return storedLayers.map((layer, count) => prefixBelow(layer, names.slice(0, count)));
@@ -226,7 +231,7 @@ export function differenceOf(before: Stored, after: Stored): Changes {
 }
 
 /** Also compares the values, because a restored store hands out revisions again. */
-export function isSameWrite(one: StoredKey | undefined, other: StoredKey | undefined): boolean {
+function isSameWrite(one: StoredKey | undefined, other: StoredKey | undefined): boolean {
   return one?.revision === other?.revision && one?.value === other?.value;
 }
 
@@ -279,11 +284,12 @@ function toSetting(layer: StoredLayer, text: string, { key, value, revision, isE
   }
 }
 
-/** A service reads its four layers, and writes its reports and the marks of its secrets. */
+/** A service reads its four layers, and writes its reports, the marks of its secrets and its last good copies. */
 export const configNeeds: RecipeNeeds = ({ service, environments }) =>
   environments.flatMap((environment) => [
     ...prefixesAround(placeOf([environment, service])).map((start) => prefixNeed(start, 'read')),
     ...['secret', 'schema', 'process'].map((kind) => prefixNeed(prefixBelow(kind, [environment, service]))),
+    prefixNeed(copyPrefixOf([environment, service])),
   ]);
 
 /** Returns the environment whose layer has exactly this prefix. */

@@ -151,3 +151,7 @@ export function changesOfTrial(edits: readonly TrialEdit[], names: readonly stri
     }),
   );
 }
+
+export function withoutTrial(stored: Stored): Stored {
+  return new Map([...stored].filter(([key]) => !isTrialKey(key)));
+}

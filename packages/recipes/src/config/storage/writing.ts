@@ -26,8 +26,6 @@ export interface SettingsEdit extends ChangeDescription {
   readonly secret?: readonly (readonly string[])[] | undefined;
   /** Trial whose key the change deletes. */
   readonly endsTrial?: TrialRecord | undefined;
-  /** Keys that the journal records although they keep their value. */
-  readonly rewritten?: ReadonlySet<string> | undefined;
   /** Default: the change has no condition. */
   readonly seen?: Seen | undefined;
   readonly plan: Plan;
@@ -35,7 +33,7 @@ export interface SettingsEdit extends ChangeDescription {
 
 /** Writes settings together with their authors, their notes and the entry in the journal. Resolves with the revision. */
 export async function writeSettings(edit: SettingsEdit, options?: RequestOptions): Promise<bigint> {
-  const { store, client, place, action, undoes, by, reason, targets, own, secret = [], endsTrial, rewritten } = edit;
+  const { store, client, place, action, undoes, by, reason, targets, own, secret = [], endsTrial } = edit;
   const change = { action, undoes, by, reason };
   const marked: Declaration[] = secret.map((path) => ({ names: place.names.slice(0, 2), path }));
   const ended = endsTrial === undefined ? [] : [trialKeyOf(place.names)];
@@ -62,15 +60,7 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
   const scope = `config/${subjectOf(place)}`;
   const isEdit = (key: string): boolean => !isAuthorKey(key) && !key.startsWith(secretRoot);
   const trial = endsTrial?.id;
-  const record = client && {
-    client,
-    scope,
-    ...change,
-    trial,
-    rewritten,
-    isEdit,
-    isSecret: (key: string, text: string) => isSecret(key, text),
-  };
+  const record = client && { client, scope, ...change, trial, isEdit, isSecret: (key: string, text: string) => isSecret(key, text) };
   const kept = [...ended, ...(endsTrial?.base ?? [])].slice(0, 64);
   const swap = { subject: 'settings', targets, kept, record, plan, needsEntry: action === 'import' };
   try {

@@ -2,12 +2,10 @@ import { isDeepStrictEqual } from 'node:util';
 import type { Namespace } from '@conclave/sdk';
 import { Gate, LiveValue, Overdue } from '@conclave/sdk/internal';
 import { snapshotOf } from '../../core/snapshot.ts';
-import { type Changes, differenceOf, isSameWrite, type Layout, locate, type Stored, withChanges } from '../storage/layout.ts';
-import type { StorePast } from '../storage/store-past.ts';
-import type { TrialRecord } from '../storage/trial-record.ts';
-import type { Evidence } from '../storage/verdicts.ts';
-import { type Setting, valueAt } from '../values/setting.ts';
-import { blame, type Recovered, Recovery } from './recovery.ts';
+import { authorKeyOf, authorOf, type Changes, differenceOf, type Layers, type Layout, type Stored, textOf } from '../storage/layout.ts';
+import { type TrialRecord, withoutTrial } from '../storage/trial-record.ts';
+import { areRelated, type Setting, valueAt } from '../values/setting.ts';
+import { decide, type Held } from './decision.ts';
 import {
   type Accepted,
   type ConfigIssue,
@@ -20,20 +18,15 @@ import {
 
 /** State of a configuration. */
 export interface ConfigState {
-  /** True while the settings are up to date with the store. Otherwise they are the last known ones. Stays false in a process that has started without the store and refuses its content. */
+  /**
+   * True while the process follows the store. Otherwise the settings are the last known ones. Stays false if the process refuses the
+   * store, and has only its cache or the defaults of a lazy start.
+   */
   readonly isSynced: boolean;
-  /** Settings that are not in use: invalid ones in the store, and those that the schema drops or replaces. */
+  /** Invalid settings in the store, which hold up all later changes, and settings that the schema drops or replaces. */
   readonly issues: readonly ConfigIssue[];
-  /** True while the store has the report of this process, by default from 5 s after the start. Otherwise false or missing. */
+  /** True while the store has the report of this process. Otherwise false or missing. */
   readonly isReported?: boolean;
-}
-
-/** Reason why a process cannot start with the content of the store. */
-export interface Stop extends Refused {
-  /** Stored settings that are to blame. Empty if other layers are. */
-  readonly settings: readonly Setting[];
-  /** Start of the message, if there are valid settings. */
-  readonly summary?: string;
 }
 
 /** Lays the values of a trial over those of the store. */
@@ -41,7 +34,7 @@ export interface TrialLayer<T> {
   /** Trial in which the process takes part now. */
   readonly trial: TrialRecord | undefined;
   /** Resolves with the settings under the trial that the store has, or with undefined if the process does not use them. */
-  apply(actual: Stored, inUse: Stored): Promise<Accepted<T> | undefined>;
+  apply(actual: Stored): Promise<Accepted<T> | undefined>;
 }
 
 export interface ActiveSettingsInit<T> {
@@ -49,36 +42,33 @@ export interface ActiveSettingsInit<T> {
   readonly layout: Layout;
   readonly validator: SchemaValidator<T>;
   readonly runtime: Namespace['runtime'];
-  readonly isAtomic: boolean;
+  /** Resolves with the last good copy. Called for each decision while the store is refused. */
+  readCopy(): Promise<Layers | undefined> | undefined;
+  /** Called after each decision, before the next one begins. */
+  onDecided(): void;
   /** Called with the number of stored settings that are refused: at the start, and when it changes. */
   onRejected(count: number): void;
 }
 
-/**
- * Decides which content of the store the application sees. The changes of one transaction are accepted together or not at all.
- * Refused changes do not block later ones, and are checked again with each of them.
- */
+/** Number of waiting settings that a warning names. */
+const namedMax = 20;
+const nothing: Stored = new Map();
+
+/** Carries out the decision on the stored settings, and publishes its value, its issues and its warnings. */
 export class ActiveSettings<T> {
   readonly #init: ActiveSettingsInit<T>;
-  #actual: Stored = new Map();
-  #inUse: Stored = new Map();
-  /** Whether the content in use comes from the store or the cache, unlike the empty one of a lazy start. */
-  #isKnown = false;
-  /** Issues of refused changes, until their keys change again or the whole store is valid. */
-  #refused: readonly RefusedSetting[] = [];
-  /** Changes that are in use, by the key of an ignored setting of the same transaction. */
-  #mixes: ReadonlyMap<string, Changes> = new Map();
+  #store: Layers | undefined;
+  #held: Held | undefined;
+  /** Output of the schema for `#held`, without the values of a trial. */
+  #untried: Accepted<T> | undefined;
+  #refusal: Refused | undefined;
   /** Issues of secret files whose new content is not in use. */
   #unusedFiles: readonly RefusedSetting[] = [];
   #rejectedCount: number | undefined;
-  /** Changes of the store and of secret files are decided one after another. */
+  /** Last warning about the present refusal. */
+  #warned = '';
+  /** Changes of the store, of the copy and of secret files are decided one after another. */
   readonly #deciding = new Gate(1);
-  /** Valid settings without the values of a trial. */
-  #untried: Accepted<T> | undefined;
-  /** Set once the process has taken its settings from the store, and not only from the cache or the other layers. */
-  hasLoaded = false;
-  /** Set once the start can no longer be refused. */
-  hasStarted = false;
   /** Set if the process reports. */
   trialLayer: TrialLayer<T> | undefined;
   /** Valid settings in use; undefined before the first ones. */
@@ -89,157 +79,120 @@ export class ActiveSettings<T> {
     this.#init = init;
   }
 
-  /** Content of the store, valid or not. */
-  get actual(): Stored {
-    return this.#actual;
+  /** Revision up to which the process has decided; undefined until the store has answered. */
+  get revision(): bigint | undefined {
+    return this.#store?.revision;
   }
 
-  /** Content of the store that is in use. */
+  /** Content of the store, valid or not. */
+  get actual(): Stored {
+    return this.#store?.stored ?? nothing;
+  }
+
+  /** Stored settings that are in use. */
   get inUse(): Stored {
-    return this.#inUse;
+    return this.#held?.stored ?? nothing;
+  }
+
+  /** Revision at which the store had the settings in use; undefined if they come from the cache, or from the other layers alone. */
+  get usedRevision(): bigint | undefined {
+    return this.#held?.revision;
+  }
+
+  /** Issues of the store while the schema refuses it. */
+  get refusal(): Refused | undefined {
+    return this.#refusal;
+  }
+
+  /** Changes of the store that are not in use. */
+  get waiting(): Changes {
+    return this.#refusal === undefined ? nothing : differenceOf(withoutTrial(this.inUse), withoutTrial(this.actual));
   }
 
   get hasUnusedFiles(): boolean {
     return this.#unusedFiles.length > 0;
   }
 
-  /** Starts with content that was valid in an earlier run, or with none. Resolves with the issues if it is not valid. */
+  /** Starts with the content of the cache, or with none. Resolves with the issues if it is not valid. */
   async restore(stored: Stored): Promise<Refused | undefined> {
     const result = await this.validate(stored);
     if (result.issues !== undefined) return result;
-    this.#actual = stored;
-    this.#isKnown = stored.size > 0;
-    this.#use(stored, result);
-    this.#report([]);
+    this.#held = { revision: undefined, stored };
+    this.#use(result);
+    this.#report();
     return undefined;
   }
 
-  /** Starts with the whole content of the store, or with its valid part. Resolves with the issues if the process cannot start. */
-  begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Stop | undefined> {
-    return this.#deciding.pass(() => this.#begin(past, readEvidence));
-  }
-
-  decide(changes: Changes): Promise<void> {
-    return this.#deciding.pass(() => this.#decide(changes));
+  /** Decides on new content of the store. Without one, decides again, as after a change of the copy. */
+  decide(store?: Layers): Promise<void> {
+    return this.#deciding.pass(() => {
+      this.#store = store ?? this.#store;
+      return this.#decide(this.#init.validator.mounted);
+    });
   }
 
   /**
    * Uses new content of the secret files if the schema accepts it. Otherwise the previous content stays.
    *
    * @param unreadable - issues of the files that have kept their previous content
-   * @param onDecided - called before the next change of the store is decided
    */
-  updateSecretFiles(mounted: readonly Setting[], unreadable: readonly RefusedSetting[], onDecided: () => void): Promise<void> {
-    const { layout, validator, runtime, service } = this.#init;
+  updateSecretFiles(mounted: readonly Setting[], unreadable: readonly RefusedSetting[]): Promise<void> {
+    const { validator, runtime, service } = this.#init;
     return this.#deciding.pass(async () => {
-      const wasRefusing = this.#actual !== this.#inUse;
-      let result = await validator.validate(layout.settingsOf(this.#inUse), mounted);
+      const { issues = [] } = await this.validate(this.inUse, mounted);
       // A refused change in the store may have waited for the new content.
-      if (result.issues !== undefined && wasRefusing) result = await validator.validate(layout.settingsOf(this.#actual), mounted);
-      if (result.issues === undefined) validator.mounted = mounted;
-      this.#unusedFiles = [...unreadable, ...(result.issues ?? [])];
+      const isValid = issues.length === 0 || (this.#refusal !== undefined && !(await this.validate(this.actual, mounted)).issues);
+      const before = validator.mounted;
+      if (isValid) validator.mounted = mounted;
+      this.#unusedFiles = isValid ? unreadable : [...unreadable, ...issues];
       if (this.#unusedFiles.length > 0)
         runtime.log.warn(
           { code: 'CONCLAVE_SECRET_FILE_IGNORED', service },
           `${service} keeps the previous content of its secret files until they are corrected: ${sentenceOf(this.#unusedFiles)}`,
         );
-      await this.#decide(new Map());
-      this.hasLoaded ||= wasRefusing && this.#actual === this.#inUse;
-      onDecided();
+      await this.#decide(before);
     });
   }
 
-  async #begin(past: StorePast, readEvidence: () => Promise<Evidence>): Promise<Stop | undefined> {
-    const { stored } = past.now;
-    const whole = await this.validate(stored);
-    const found =
-      whole.issues === undefined
-        ? { inUse: stored, accepted: whole, refused: [], ignored: [] }
-        : await this.#recover(past, await readEvidence());
-    const { issues = [] } = whole;
-    const mixes = await past.usedBeside(found?.ignored ?? [], found?.inUse ?? stored);
-    const forbidden = this.#init.isAtomic ? [...mixes.values()].flatMap((changes) => [...changes.keys()]) : [];
-    if (found !== undefined && forbidden.length === 0) {
-      this.#actual = stored;
-      this.#mixes = mixes;
-      this.#use(found.inUse, found.accepted, await this.#tried(found.inUse));
-      this.#report(found.refused, whole.issues);
-    } else if (found !== undefined && !this.hasLoaded) {
-      this.#actual = stored;
-      this.#report(found.refused, issues);
-      const summary = `${this.#init.service} does not start with half of a change. Correct or undo the change, or pass atomic: false to use only its valid settings (${pathsOf(forbidden)}). Invalid`;
-      const settings = found.refused.flatMap(({ setting }) => (setting !== undefined && mixes.has(setting.key ?? '') ? [setting] : []));
-      return { issues, settings, summary };
-    } else {
-      // All missed changes count as one transaction.
-      await this.#decide(differenceOf(this.#actual, stored));
+  /** @param mounted - content of the secret files with which the settings in use were validated */
+  async #decide(mounted: readonly Setting[]): Promise<void> {
+    const { validator, readCopy, onDecided } = this.#init;
+    const store = this.#store;
+    const results = new Map<Stored, Accepted<T> | Refused>();
+    // Settings that stay keep their output, so that no subscriber sees a change.
+    if (this.#untried !== undefined && mounted === validator.mounted) results.set(this.inUse, this.#untried);
+    const resultOf = async (stored: Stored): Promise<Accepted<T> | Refused> =>
+      results.get(stored) ?? results.getOrInsert(stored, await this.validate(stored));
+    const whole = await resultOf(store?.stored ?? this.inUse);
+    if (store !== undefined) {
+      const situation = { store, copy: whole.issues && (await readCopy()), own: this.#held };
+      this.#held = (await decide(situation, async (stored) => (await resultOf(stored)).issues === undefined)) ?? this.#held;
+      this.#refusal = whole.issues && whole;
     }
-    this.#isKnown = this.accepted !== undefined;
-    this.hasLoaded = this.#isKnown;
-    if (this.hasLoaded) return undefined;
-    const settings = issues.flatMap(({ setting }) => (setting?.revision === undefined ? [] : [setting]));
-    return { issues, settings: settings.length === issues.length ? settings : [] };
+    const result = results.get(this.inUse);
+    const untried = result === undefined || result.issues !== undefined ? this.#untried : result;
+    if (untried !== undefined) this.#use(untried, await this.trialLayer?.apply(this.actual));
+    this.#report();
+    onDecided();
   }
 
-  async #recover(past: StorePast, evidence: Evidence): Promise<Recovered<T> | undefined> {
-    const validate = (content: Stored): Promise<Accepted<T> | Refused> => this.validate(content);
-    let known = this.#isKnown ? this.#inUse : undefined;
-    if (known === undefined && evidence.used !== undefined && (await validate(evidence.used)).issues === undefined) known = evidence.used;
-    return await new Recovery({ past, evidence, layout: this.#init.layout, known, validate }).run();
-  }
-
-  async #decide(changes: Changes): Promise<void> {
-    const before = this.#actual;
-    this.#actual = withChanges(before, changes);
-    const whole = await this.validate(this.#actual);
-    if (whole.issues === undefined) {
-      this.#mixes = new Map();
-      this.#use(this.#actual, whole, await this.#tried(this.#actual));
-      this.#report([]);
-      return;
-    }
-    const open = this.#refused.filter(({ setting }) => !changes.has(setting?.key ?? ''));
-    const withOnlyThese = withChanges(this.#inUse, changes);
-    const result = this.#inUse === before ? whole : await this.validate(withOnlyThese);
-    if (result.issues === undefined) {
-      this.#mixes = new Map([...this.#mixes].filter(([key]) => !changes.has(key)));
-      this.#use(withOnlyThese, result, await this.#tried(withOnlyThese));
-      this.#report(open, whole.issues);
-    } else {
-      await this.#keep();
-      this.#report([...blame(this.#init.layout, result.issues, { before, after: this.#actual, changes }), ...open]);
-    }
-  }
-
-  /** Returns to the settings of the store at once. */
+  /** Returns to the stored settings at once. */
   dropTrial(): void {
-    if (this.#untried !== undefined && this.accepted?.value !== this.#untried) this.accepted?.set(this.#untried);
-  }
-
-  #tried(stored: Stored): Promise<Accepted<T> | undefined> | undefined {
-    return this.trialLayer?.apply(this.#actual, stored);
-  }
-
-  /** Keeps the content in use after a refused change, which may still end a trial. */
-  async #keep(): Promise<void> {
-    if (this.#untried === undefined) return;
-    const tried = await this.#tried(this.#inUse);
-    if (tried === undefined) this.dropTrial();
-    else this.#use(this.#inUse, this.#untried, tried);
+    if (this.#untried !== undefined) this.#use(this.#untried);
   }
 
   setSynced(isSynced: boolean): void {
     this.state.update({ isSynced });
   }
 
-  async validate(stored: Stored): Promise<Accepted<T> | Refused> {
+  async validate(stored: Stored, mounted?: readonly Setting[]): Promise<Accepted<T> | Refused> {
     const { runtime, service, validator, layout } = this.#init;
     const message = `the schema of ${service} has not ended for 30 s, so later changes of the settings wait: give its asynchronous checks a time limit, and restart the process`;
     validator.learnMarks(stored.values());
     const stuck = new Overdue(runtime, () => runtime.log.warn({ code: 'CONCLAVE_BODY_STUCK', service }, message));
     stuck.set(true);
     try {
-      return await validator.validate(layout.settingsOf(stored));
+      return await validator.validate(layout.settingsOf(stored), mounted);
     } finally {
       stuck.set(false);
     }
@@ -252,42 +205,63 @@ export class ActiveSettings<T> {
     this.state.end();
   }
 
-  /** @param tried - same settings with the values of a trial, which the process may have left since */
-  #use(stored: Stored, untried: Accepted<T>, tried?: Accepted<T>): void {
+  /** @param tried - settings with the values of a trial, which the process may have left since */
+  #use(untried: Accepted<T>, tried?: Accepted<T>): void {
     const accepted = (this.trialLayer?.trial && tried) ?? untried;
     // Takes the snapshots that `select` compares now, before the application can modify the values.
     snapshotOf([untried.value, accepted.value]);
-    this.#inUse = stored;
     this.#untried = untried;
     if (this.accepted === undefined) this.accepted = new LiveValue(accepted);
-    else this.accepted.set(accepted);
+    else if (this.accepted.value !== accepted) this.accepted.set(accepted);
   }
 
-  /** @param otherwise - issues of the whole content, reported if no refused change is known to cause them */
-  #report(refused: readonly RefusedSetting[], otherwise: readonly RefusedSetting[] = []): void {
-    this.#refused = refused;
-    const invalid = refused.length > 0 ? refused : otherwise;
-    const unknown = [...(this.accepted?.value.unknown ?? []), ...this.#mistakenAuthors()];
-    const invalidIssues = invalid.map((issue) => toIssue('invalid-value', this.#withMix(issue)));
-    const fileIssues = this.#unusedFiles.map((issue) => toIssue('secret-file-ignored', issue));
-    const unknownIssues = unknown.map((issue) => toIssue('unknown-setting', issue));
-    const reported = [...invalidIssues, ...fileIssues, ...unknownIssues];
-    this.#countRejected(new Set(invalid.map(({ setting }) => setting?.key)).size);
-    const before = this.state.value.issues;
-    if (isDeepStrictEqual(reported, before)) return;
-    const { runtime, service } = this.#init;
-    const warn = (code: string, issues: readonly ConfigIssue[], advice: string): void => {
-      const added = issues.filter((issue) => !before.some((known) => isDeepStrictEqual(known, issue)));
-      if (added.length > 0)
-        runtime.log.warn({ code, service, issues: added }, `${advice}: ${added.map(({ message }) => message).join('; ')}`);
-    };
+  #report(): void {
     // Without any valid settings, the start rejects with the issues.
-    if (this.accepted !== undefined)
-      warn('CONCLAVE_INVALID_SETTING', invalidIssues, `${service} does not use invalid settings in the store, so correct or delete them`);
-    // So it does for an empty variable.
-    if (this.hasStarted || !this.accepted?.value.blanks.length)
-      warn('CONCLAVE_UNKNOWN_SETTING', unknownIssues, `paths in the settings of ${service} have no effect, so correct or remove them`);
-    this.state.update({ issues: reported });
+    if (this.accepted === undefined) return;
+    const { runtime, service } = this.#init;
+    const waiting = this.#waitingSettings();
+    const invalid = (this.#refusal?.issues ?? []).map((issue) => toIssue('invalid-value', blamed(issue, waiting)));
+    const ofFiles = this.#unusedFiles.map((issue) => toIssue('secret-file-ignored', issue));
+    const unknown = [...this.accepted.value.unknown, ...this.#mistakenAuthors()].map((issue) => toIssue('unknown-setting', issue));
+    this.#countRejected(new Set(invalid.map(({ key }) => key)).size);
+    this.#warnOfRefusal(invalid, waiting);
+    const issues = [...invalid, ...ofFiles, ...unknown];
+    const before = this.state.value.issues;
+    if (isDeepStrictEqual(issues, before)) return;
+    const added = unknown.filter((issue) => !before.some((known) => isDeepStrictEqual(known, issue)));
+    if (added.length > 0)
+      runtime.log.warn(
+        { code: 'CONCLAVE_UNKNOWN_SETTING', service, issues: added },
+        `paths in the settings of ${service} have no effect, so correct or remove them: ${messagesOf(added)}`,
+      );
+    this.state.update({ issues });
+  }
+
+  /** Warns when the issues change, and when a further setting waits. */
+  #warnOfRefusal(issues: readonly ConfigIssue[], waiting: readonly Setting[]): void {
+    const { runtime, service } = this.#init;
+    const others = waiting.filter(({ key }) => !issues.some((issue) => issue.key === key));
+    const paths = [...new Set(others.map(({ path }) => textOf(path)))];
+    const named = paths.slice(-namedMax).join(', ') + (paths.length > namedMax ? ` and ${paths.length - namedMax} more` : '');
+    const changes = paths.length === 0 ? 'later changes' : `the changes of ${named}`;
+    const message = `${service} keeps its last good settings, and ${changes} wait until you correct or delete the invalid ones in the store: ${messagesOf(issues)}`;
+    if (issues.length > 0 && message !== this.#warned) runtime.log.warn({ code: 'CONCLAVE_INVALID_SETTING', service, issues }, message);
+    this.#warned = message;
+  }
+
+  /** Returns the settings that were written or deleted since those in use, oldest first. */
+  #waitingSettings(): readonly Setting[] {
+    const { layout } = this.#init;
+    const { waiting, actual, inUse } = this;
+    if (waiting.size === 0) return [];
+    const written = layout.settingsOf(actual).filter(({ key = '' }) => waiting.has(key));
+    const deleted = layout.settingsOf(inUse).flatMap((setting): Setting[] => {
+      const { key = '' } = setting;
+      // The author key has the revision of a deletion, unless that was made by hand.
+      const revision = waiting.get(authorKeyOf(key))?.revision;
+      return actual.has(key) ? [] : [{ ...setting, revision, by: authorOf(actual, { key, revision }) }];
+    });
+    return [...written, ...deleted].sort((one, other) => Number((one.revision ?? 0n) - (other.revision ?? 0n)));
   }
 
   #countRejected(count: number): void {
@@ -300,20 +274,18 @@ export class ActiveSettings<T> {
   #mistakenAuthors(): readonly RefusedSetting[] {
     const reason = 'a key that ends in /by holds the author of a change, and sets nothing: write .by, and delete this key';
     return this.#init.layout
-      .loneAuthorsOf(this.#actual)
+      .loneAuthorsOf(this.actual)
       .filter(({ path }) => valueAt(this.accepted?.value.value, path) !== undefined)
       .map((setting) => ({ path: setting.path, reason, setting }));
   }
-
-  /** Adds to the issue of a refused setting that the rest of its transaction is in use, if it is. */
-  #withMix(issue: RefusedSetting): RefusedSetting {
-    const used = [...(this.#mixes.get(issue.setting?.key ?? '') ?? [])].filter(([key, one]) => isSameWrite(one, this.#inUse.get(key)));
-    const mix = `this process uses the other settings of that change (${pathsOf(used.map(([key]) => key))})`;
-    return used.length === 0 ? issue : { ...issue, reason: `${issue.reason}; ${mix}, and may differ from those that ran when it was made` };
-  }
 }
 
-function pathsOf(keys: readonly string[]): string {
-  const paths = [...new Set(keys)].map((key) => locate(key)?.rest);
-  return paths.slice(0, 50).join(', ') + (paths.length > 50 ? ` and ${paths.length - 50} more` : '');
+/** Attributes an issue to a change that waits. A rule about several settings may name one that has not changed. */
+function blamed(issue: RefusedSetting, waiting: readonly Setting[]): RefusedSetting {
+  const named = waiting.find(({ key }) => key === issue.setting?.key) ?? waiting.find(({ path }) => areRelated(path, issue.path));
+  return { ...issue, setting: named ?? waiting[0] ?? issue.setting };
+}
+
+function messagesOf(issues: readonly ConfigIssue[]): string {
+  return issues.map(({ message }) => message).join('; ');
 }

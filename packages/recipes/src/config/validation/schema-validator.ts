@@ -36,8 +36,6 @@ export interface Accepted<T> {
   readonly settings: readonly Setting[];
   /** Settings and options without an effect, such as those whose paths the schema does not have. */
   readonly unknown: readonly RefusedSetting[];
-  /** Empty variables among those, which may have been meant. They refuse the start. */
-  readonly blanks: readonly RefusedSetting[];
   readonly issues?: undefined;
 }
 
@@ -63,8 +61,6 @@ export interface SchemaValidatorInit<T> {
   readonly secret: readonly (readonly string[])[];
 }
 
-const blank =
-  'the variable is empty, and a lower layer has another value: remove the variable or forbid empty text in the schema to use that value, or remove that value to use the empty text';
 const replaced = 'the schema replaces the value by its fallback, as `catch` does for an invalid value';
 
 /** Validates all layers together, never a single one. */
@@ -97,6 +93,16 @@ export class SchemaValidator<T> {
     return this.#declared;
   }
 
+  /** Settings of the layers outside of the store. */
+  get localSettings(): readonly Setting[] {
+    return [...this.#init.below, ...this.mounted, ...this.#init.variables];
+  }
+
+  /** Paths that secret files and variables set, whatever the store has. */
+  get overridingPaths(): readonly (readonly string[])[] {
+    return [...this.mounted, ...this.#init.variables].filter(({ value }) => value !== undefined).map(({ path }) => path);
+  }
+
   /** Secret paths, whether the options or an operator has named them. */
   get secretPaths(): readonly (readonly string[])[] {
     return [...this.#declared, ...this.#marked.values()];
@@ -126,9 +132,8 @@ export class SchemaValidator<T> {
         const secrets = textsOf(secretPartsOf(settings, this.secretPaths).map(({ value }) => value));
         return { issues: reading.issues.map((issue) => this.#withoutFragments(this.#explain(issue, settings, secrets), false)) };
       }
-      const blanks = reading.blanks.map((one) => ({ ...one, reason: blank }));
+      if (reading.blanks.length > 0) return { issues: reading.blanks.map((one) => blankIssue(one, settings)) };
       const unknown = [
-        ...blanks,
         ...this.#unknownOptions,
         ...below.flatMap((setting) => (setting.flaws ?? []).map((reason) => ({ path: [], reason, setting }))),
         ...(await this.#unknownIn(settings, reading.value)).map((issue) => this.#withoutFragments(issue, true)),
@@ -136,7 +141,7 @@ export class SchemaValidator<T> {
           this.#withoutFragments({ path, reason: replaced, setting: winningSetting(settings, path) }, false),
         ),
       ];
-      return { value: reading.value, settings, unknown, blanks };
+      return { value: reading.value, settings, unknown };
     } catch (error) {
       if ((error as Error).name !== 'RangeError') throw error;
       return { issues: [{ path: [], reason: 'a value is nested too deeply', setting: undefined }] };
@@ -235,6 +240,14 @@ export class SchemaValidator<T> {
     // Plain, or escaped as in JSON.
     return quotable.some((text) => message.includes(text) || message.includes(JSON.stringify(text).slice(1, -1)));
   }
+}
+
+/** Describes an empty variable that may have been meant. Blames the value below it if that is stored. */
+function blankIssue({ path, setting: variable }: Pick<RefusedSetting, 'path' | 'setting'>, settings: readonly Setting[]): RefusedSetting {
+  const lower = winningSetting(settings, path);
+  const isStored = lower?.revision !== undefined;
+  const reason = `the variable ${isStored ? `${variable?.key} ` : ''}is empty, and a lower layer has another value: remove the variable or forbid empty text in the schema to use that value, or remove that value to use the empty text`;
+  return { path, reason, setting: isStored ? lower : variable };
 }
 
 /** Converts an issue to its public form. */

@@ -171,8 +171,8 @@ export class LastGood {
 }
 
 /** Returns the content of a cache of keys. @param of - prefix with the version of the format and the name of the owner */
-export function writeKeys(of: string, keys: readonly StoredKey[], further: object = {}): string {
-  return JSON.stringify({ of, keys: keys.map(({ key, value, modRevision }) => [key, value, `${modRevision}`]), ...further });
+export function writeKeys(of: string, keys: readonly StoredKey[]): string {
+  return JSON.stringify({ of, keys: keys.map(({ key, value, modRevision }) => [key, value, `${modRevision}`]) });
 }
 
 /** Reverses {@link writeKeys}. */

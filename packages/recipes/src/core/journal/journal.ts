@@ -24,8 +24,6 @@ export interface Recording extends Authorship {
   readonly undoes?: bigint | undefined;
   /** Returns false for a written key that only accompanies the change. Default: all keys are recorded. */
   isEdit?(key: string): boolean;
-  /** Keys to record although they keep their value. Default: none. */
-  readonly rewritten?: ReadonlySet<string> | undefined;
   /** Returns whether a value must stay out of the journal. */
   isSecret?(key: string, value: string): boolean;
   /** Edits to record in place of the writes, for a change that was tried and not made, or that affects further keys. */
@@ -106,7 +104,7 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
   const { client, scope, action, by, reason, undoes, isEdit, isSecret, attempted, trial, adopted } = recording;
   const made = [...writes].flatMap(([key, value]): object[] => {
     const old = now.keys.get(key)?.value;
-    if ((old === value && !recording.rewritten?.has(key)) || isEdit?.(key) === false) return [];
+    if (old === value || isEdit?.(key) === false) return [];
     if (![old, value].some((text) => text !== undefined && isSecret?.(key, text))) return [{ key, old, value }];
     return [{ key, hidden: 'secret', ...(value === undefined && { isDeleted: true }) }];
   });

@@ -30,9 +30,10 @@ import { type CheckResult, checkChange } from './change-check.ts';
 import { checkKeepingSecrets } from './lost-secrets.ts';
 import { StoredLayers } from './stored-layers.ts';
 import { toPlace } from './target.ts';
+import { assertInUse, type WrittenChange } from './waiting-change.ts';
 
 /** Change by the operations. */
-export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'seen' | 'endsTrial' | 'rewritten'> {
+export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'seen' | 'endsTrial'> {
   readonly place: LayerAddress;
   readonly action: string;
   readonly undoes?: bigint | undefined;
@@ -129,7 +130,7 @@ export async function writeChecked(
   client: Namespace,
   edit: OperatorEdit,
   options: RequestOptions,
-): Promise<{ revision: bigint; whyUnchecked: string | null }> {
+): Promise<WrittenChange & { readonly whyUnchecked: string | null }> {
   const { place, isExact, force, undoes } = edit;
   const { runtime } = client;
   const query = { subject: 'the reports', prefixes: reportPrefixes(place), build: (kvs: readonly KeyValue[]) => ({ kvs }) };
@@ -152,14 +153,16 @@ export async function writeChecked(
   // A layer that the user may not read must fail the change, and not look empty.
   const targets = layers.problems.length === 0 ? layers.targets : [...layers.targets, prefix(prefixBelow(place.layer, place.names))];
   const revision = await writeSettings({ ...edit, store: etcdStore(client), client, runtime, targets, plan }, options);
-  if (revision === 0n) return { revision, whyUnchecked: 'there was nothing to change' };
+  const processes = reportsIn(reports.kvs, []).flatMap((report) => report.processes);
+  const isDuringRefusal = processes.some(({ instance, refusals }) => (place.names[2] ?? instance) === instance && refusals.length > 0);
+  if (revision === 0n) return { place, revision, isDuringRefusal, whyUnchecked: 'there was nothing to change' };
   const denied = reports.problems.filter(({ code }) => code === 'permission-denied').map(({ key }) => key);
   if (denied.length > 0 && force !== true)
     runtime.log.warn(
       { code: 'CONCLAVE_CHANGE_NOT_CHECKED' },
       `a change of ${subjectOf(place)} was written without a full check: grant the user read permission for ${denied.join(', ')}`,
     );
-  return { revision, whyUnchecked };
+  return { place, revision, isDuringRefusal, whyUnchecked };
 }
 
 export function refusalOf({ issues, services }: CheckResult, key: string): ConclaveError {
@@ -189,8 +192,13 @@ export function settingChanges(prefixes: readonly string[] = prefixesAround(plac
     async undo(client, undo) {
       const { subject, revision: undoes, by, reason } = undo;
       const plan = (now: Snapshot): Writes => undoWrites(now, undo);
-      return (await writeChecked(client, { place: toPlace({ subject }), action: 'undo', undoes, by, reason, plan, isExact: false }, undo))
-        .revision;
+      const written = await writeChecked(
+        client,
+        { place: toPlace({ subject }), action: 'undo', undoes, by, reason, plan, isExact: false },
+        undo,
+      );
+      await assertInUse(client, written, undo);
+      return written.revision;
     },
   };
 }

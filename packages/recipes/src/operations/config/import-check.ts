@@ -5,10 +5,11 @@ import { pathIn, prefixBelow, textOf } from '../../config/storage/layout.ts';
 import { areRelated, valueAt } from '../../config/values/setting.ts';
 import type { Writes } from '../../core/key-store.ts';
 import { type CheckedService, checkChange } from './change-check.ts';
-import { droppedByAll, listed, namedMax, processNames } from './import-verdict.ts';
+import { droppedByAll } from './import-verdict.ts';
 import { placesIn, type SettingsFile } from './imported-file.ts';
 import type { LayerContent } from './layer-content.ts';
 import { type Leaf, leavesIn, storedText } from './spelling.ts';
+import { listed, namedMax, processNames } from './waiting-change.ts';
 
 interface FileChange {
   readonly file: SettingsFile;

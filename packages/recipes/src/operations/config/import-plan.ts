@@ -22,13 +22,14 @@ import type { Problem } from '../../core/listings/listing.ts';
 import { aBoolean, aRevision, type Rules } from '../../core/options.ts';
 import { checkImport } from './import-check.ts';
 import { adviceWithoutReports, overridden } from './import-reach.ts';
-import { listed, outlastDeadReports, progressIn, rewritesOf } from './import-verdict.ts';
+import { outlastDeadReports, progressIn } from './import-verdict.ts';
 import { type Difference, differencesOf, writesOf } from './import-writes.ts';
 import { fileFault, isExplicit, isNullDocument, placesIn, readImportedFile, type SettingsFile } from './imported-file.ts';
 import { LayerContent } from './layer-content.ts';
-import { awaitFirstRecord, type SettingsProgress } from './progress.ts';
+import type { SettingsProgress } from './progress.ts';
 import { isPathName, type Leaf, leavesIn, Scalar, scalarsIn, storedText } from './spelling.ts';
 import { trialRuns } from './trial-plan.ts';
+import { listed, whyWaiting } from './waiting-change.ts';
 
 /** Options of an import, with or without stages. */
 export interface SettingsFileOptions {
@@ -43,8 +44,8 @@ export interface SettingsFileOptions {
   readonly allowNew?: boolean | undefined;
   /**
    * Checks the whole file, and waits up to 30 s for the processes that report. Rejects with `not-accepted` unless all use the file,
-   * and takes the change back if all refuse it. If none reports, warns and prunes nothing. In a trial, the stages replace the wait.
-   * Default: false.
+   * and takes the change back if it makes them all refuse the store. If none reports, warns and prunes nothing. In a trial, the stages
+   * replace the wait. Default: the import waits only while a process refuses the store, as `set` does.
    */
   readonly wait?: boolean | undefined;
   /** Goes ahead although the check fails or a name looks misspelt. Default: false. */
@@ -92,8 +93,6 @@ export interface ImportPlan {
   /** Settings of the file. */
   readonly leaves: readonly Leaf[];
   readonly writes: Writes;
-  /** Keys among `writes` that keep their value. */
-  readonly rewritten: ReadonlySet<string>;
   /** Returns `writes`. @throws ConclaveError `conflict` for a change of the layer, a trial, or a manual change that must stay */
   writesFor(now: { readonly stored: Stored }): Writes;
   /** Adopts the manual changes that the file agrees with. Never rejects. */
@@ -123,20 +122,19 @@ const maskedJson = /^"\(secret\)"$|:\*\*\*@/;
 export async function planImport(client: Namespace, place: LayerAddress, request: ImportRequest): Promise<ImportPlan> {
   const { wait, preview, prune, allowNew } = request.options;
   if (wait !== true) return await compare(client, place, request);
-  if (preview === true) {
-    await awaitFirstRecord(client, place, request.options);
+  // The report of a dead process must not vouch for a deletion.
+  if (preview === true || prune !== true) {
     try {
       return await compare(client, place, request);
     } catch (error) {
       // The schema that objects may be that of a dead process.
       if (!isConclaveError(error, 'invalid-value')) throw error;
     }
-  } else if (prune === true && allowNew === true)
+  } else if (allowNew === true)
     throw invalidArgument(
       'an import that waits prunes only if the schema knows every name: import with the option allowNew, deploy, and then prune without it',
     );
   await outlastDeadReports(client, place, request.options);
-  await awaitFirstRecord(client, place, request.options);
   return await compare(client, place, request);
 }
 
@@ -175,16 +173,13 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
     'refers to a variable, which an import does not expand: write the value, or let the service read the variable. To store the text, pass the option force',
   );
   const start = prefixBelow(place.layer, place.names);
-  const edits = writesOf(differences, { start, settings, after });
-  const rewrites: Writes = wait ? rewritesOf(layer, leaves, edits) : new Map();
-  // A trial applies its edits in order, and a rewritten object may lie above an edit.
-  const writes = new Map([...rewrites, ...edits]);
+  const writes = writesOf(differences, { start, settings, after });
   assertFits(file, writes, stored);
 
   const leftOut = leavesIn(after).filter(({ path }) => valueAt(wanted, path) === undefined);
   const keptSecrets = prune ? leftOut : [];
   const next = isReview ? merged([...leavesIn(before), { path: [], value: wanted }]) : after;
-  const checked = isReview ? writesOf(differencesOf(before, next), { start, settings, after: next }) : edits;
+  const checked = isReview ? writesOf(differencesOf(before, next), { start, settings, after: next }) : writes;
   const isWhole = wait && !isUnattended;
   const check = await checkImport(client, layer, { file, wanted, writes: checked, keptSecrets, isWhole, force, allowNew });
   const undecided = await undecidedAmong(client, layer, keptSecrets, options);
@@ -212,6 +207,7 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
     warnings.push(
       `no process that reads ${subjectOf(place)} reports, so none confirms the file${options.prune === true ? ', and nothing is pruned until one does' : ''}: ${await adviceWithoutReports(client, place, options)}`,
     );
+  if (layer.refusals.length > 0 && (options.preview === true || (!wait && writes.size === 0))) warnings.push(whyWaiting(layer.refusals));
   const trial = trialAgainst(writes, place, stored);
   if (trial !== undefined) warnings.push(trial.message);
 
@@ -232,7 +228,6 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
     layer,
     leaves,
     writes,
-    rewritten: new Set(rewrites.keys()),
     adopt(request) {
       const inFile = new Set(leaves.map(({ path }) => layer.keyAt(path)));
       // A key may hold an object. The file must agree with all of it, apart from the secrets that it leaves out.

@@ -5,11 +5,11 @@ import { type ReportedProcess, reportsIn } from '../../config/reports/report.ts'
 import { type LayerAddress, prefixBelow, storedLayers, subjectOf, textOf } from '../../config/storage/layout.ts';
 import { winningSetting } from '../../config/values/setting.ts';
 import { withLocal } from './change-check.ts';
-import { listed, namedMax, processNames } from './import-verdict.ts';
 import type { LayerContent } from './layer-content.ts';
 import type { SettingsProgress } from './progress.ts';
 import type { Leaf } from './spelling.ts';
 import { StoredLayers } from './stored-layers.ts';
+import { listed, namedMax, processNames } from './waiting-change.ts';
 
 /** Time for reading the last reports of the processes that have ended. */
 const historyMs = 5_000;
@@ -53,7 +53,7 @@ export async function adviceWithoutReports(client: Namespace, place: LayerAddres
   const running = reportsIn(kvs, []).filter(({ names, processes }) => processes.length > 0 && names[1] === (service ?? names[1]));
   const others = [...new Set(running.map(({ names }) => names[0]))];
   if (others.length === 0 || others.includes(environment ?? ''))
-    return 'run the service for 5 s, with a role that may report and without report: false';
+    return 'run the service with a role that may report and without report: false';
   return `the processes that report have the environment ${listed(others)}, so check the environment of ${subjectOf(place)}`;
 }
 

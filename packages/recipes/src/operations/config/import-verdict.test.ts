@@ -83,7 +83,7 @@ test.each([
 });
 
 test.each([
-  ['refused', 'currency', yen, /stays.*currency was changed again/],
+  ['refused', 'currency', yen, /currency was changed again.*stays/],
   ['accepted', 'currency', corrected, /currency was changed again.*stays/],
   ['refused', 'note', yen, /taken back/],
 ])('keeps a change that follows an import which is %s: %s', async (_, path, text, message) => {
@@ -111,11 +111,14 @@ test('fails for an earlier refusal until the file corrects it, and never causes 
   const { c, ops, load, start } = await setUp();
   const { seen } = await start();
   await load(`${yen}\npassword: hunter2`, { wait: false });
-  await expect(load(yen)).rejects.toMatchObject({ ...failure(/earlier change.*no such currency/), outcome: 'not-applied' });
+  await c.advance(1_000);
+  await expect(load(yen)).rejects.toMatchObject({ ...failure(/stored settings are refused.*no such currency/), outcome: 'not-applied' });
   const text = 'amount: 1700\ncurrency: YEN\npassword: hunter2';
-  await expect(load(text)).rejects.toMatchObject(failure(/taken back/));
+  await expect(load(text)).rejects.toMatchObject(failure(/stays in the store/));
   expect((await start()).seen).toEqual(seen);
-  const trial = await c.run(ops.trials.startImport('cart', { name: 'cart.yaml', text }, { wait: true, stages: [1], soakMs: 0 }));
+  const trial = await c.run(
+    ops.trials.startImport('cart', { name: 'cart.yaml', text: `${text}\nnote: x` }, { wait: true, stages: [1], soakMs: 0 }),
+  );
   expect((await c.run(trial.result)).outcome).toBe('failed');
   expect(seen).toHaveLength(1);
   await load(`${corrected}\npassword: hunter2`);
@@ -131,9 +134,9 @@ test('passes if the file corrects a refusal through another setting', async () =
 });
 
 test('passes if the refused setting has left the file', async () => {
-  const { load, start, stored } = await setUp(`${euros}\nretries: many`);
-  await start(price.extend({ retries: z.number().default(1) }), { atomic: false });
-  await load(euros, { allowNew: true });
+  const { load, start, stored } = await setUp();
+  await start(price.extend({ retries: z.number().default(1) }));
+  await load(`${euros}\nretries: many`, { wait: false, force: true });
   await load(euros, prune);
   expect(await stored()).toBe(euros);
 });
@@ -143,7 +146,7 @@ test('fails for a refused deletion, also for an earlier one', async () => {
   await start(price.refine(({ note }) => note !== undefined));
   await expect(load(euros, prune)).rejects.toMatchObject(failure(/taken back/));
   await load(euros, { ...prune, wait: false });
-  await expect(load(euros, prune)).rejects.toMatchObject(failure(/earlier change/));
+  await expect(load(euros, prune)).rejects.toMatchObject(failure(/stored settings are refused/));
 });
 
 test.each([
@@ -317,31 +320,21 @@ test('finds a misspelt name right after a start', async () => {
   await expect(load(`${euros}\nnoet: x`, prune)).rejects.toMatchObject(failure(/noet/, 'invalid-value'));
 });
 
-test('waits for the answer to a change right after a start, within the time limit and until the signal', async () => {
+test('waits for the answer to a change right after a start', async () => {
   const { c, ops, start } = await setUp();
   await start(price, { report: undefined });
   const { revision } = await c.run(ops.config.set('cart', 'amount', 5));
-  expect(await c.run(ops.config.wait('cart', { revision, timeoutMs: 1_000 }))).toMatchObject({ total: 0 });
-  const stop = new AbortController();
-  const cancelled = ops.config.wait('cart', { revision, signal: stop.signal }).catch((error: unknown) => error);
-  await c.advance(500);
-  stop.abort();
-  expect(await c.run(cancelled)).toMatchObject({ code: 'cancelled' });
   expect(await c.run(ops.config.wait('cart', { revision }))).toMatchObject({ accepted: 1, isComplete: true });
 });
 
-test.each([
-  [undefined, 7],
-  [true, 0],
-  [false, 0],
-])('concludes that a service with report: %s has stopped after %i s', async (report, seconds) => {
+test.each([undefined, true, false])('concludes at once that a service with report: %s has stopped', async (report) => {
   const { c, ops, begin, start } = await setUp();
   const { client, settings } = await start(price, { report });
   await c.run(settings.close());
   for (const call of [() => ops.config.wait('cart'), async () => (await begin(euros)).progress]) {
     const before = client.runtime.monotonic();
     expect(await c.run(call())).toMatchObject({ total: 0 });
-    expect(Math.round((client.runtime.monotonic() - before) / 1_000)).toBe(seconds);
+    expect(Math.round((client.runtime.monotonic() - before) / 1_000)).toBe(0);
   }
 });
 

@@ -1,11 +1,10 @@
 /** Finds out whether the running processes use the file of an import, for the option `wait`. */
 import { ConclaveError, isConclaveError, type KeyValue, type Namespace, type Outcome, type RequestOptions } from '@conclave/sdk';
 import { sleep } from '@conclave/sdk/internal';
-import { type ReportedProcess, reportsIn, type SettingIssue } from '../../config/reports/report.ts';
-import { authorKeyOf, isAuthorKey, type LayerAddress, pathIn, prefixBelow, type Stored, textOf } from '../../config/storage/layout.ts';
+import { reportsIn, type SettingIssue } from '../../config/reports/report.ts';
+import { isAuthorKey, type LayerAddress, pathIn, prefixBelow, type Stored, textOf } from '../../config/storage/layout.ts';
 import { areRelated, isPlain } from '../../config/values/setting.ts';
 import { recipeError } from '../../core/errors.ts';
-import { describeProcess } from '../../core/identity.ts';
 import type { Authorship } from '../../core/journal/journal.ts';
 import type { Writes } from '../../core/key-store.ts';
 import { readListing } from '../../core/listings/listing.ts';
@@ -13,6 +12,7 @@ import { writeChecked } from './editing.ts';
 import { LayerContent } from './layer-content.ts';
 import { type ProcessProgress, progressOf, type SettingsProgress } from './progress.ts';
 import type { Leaf } from './spelling.ts';
+import { processNames, refusedBy, sentenceOf, whyWaiting } from './waiting-change.ts';
 
 /** Import that has been written. */
 interface WrittenImport {
@@ -21,25 +21,21 @@ interface WrittenImport {
   /** Settings of the file. */
   readonly leaves: readonly Leaf[];
   readonly writes: Writes;
-  /** Keys among `writes` that have kept their value. */
-  readonly rewritten: ReadonlySet<string>;
   /** 0 if there was nothing to write. */
   readonly revision: bigint;
   /** Resolves once no process lags, or when the time is up. */
   answered(): Promise<unknown>;
 }
 
-type VerdictOptions = Authorship & RequestOptions & Readonly<Partial<Record<'prune' | 'allowNew' | 'force', boolean | undefined>>>;
+type VerdictOptions = Authorship & RequestOptions & Readonly<Partial<Record<'allowNew' | 'force', boolean | undefined>>>;
 
 /** Reason why an import has failed. */
 interface Objection {
   readonly reason: string;
-  /** Set if no process uses the change, so that it can be taken back. */
+  /** Set if no process uses the change, and all used the store before it, so that it can be taken back. */
   readonly isUnanimous?: boolean;
 }
 
-/** Number of settings or processes that a message names. */
-export const namedMax = 10;
 const pollMs = 500;
 /** Longer than the report of a dead process lasts. */
 const expiryMs = 15_000;
@@ -70,14 +66,14 @@ export async function outlastDeadReports(client: Namespace, place: LayerAddress,
   }
 }
 
-/** Returns the lease of the newest process for each service, schema and list of open refusals. */
+/** Returns the lease of the newest process for each service, schema and list of refusals. */
 function leasesByKind(kvs: readonly KeyValue[], { names: [, , own] }: LayerAddress): ReadonlyMap<string, bigint> {
   const leases = new Map(kvs.map(({ key, lease }) => [key, lease]));
   const samples = new Map<string, bigint>();
   for (const { names, processes } of reportsIn(kvs, []))
     for (const { id, instance, version, refusals } of processes.toReversed()) {
       const lease = leases.get(prefixBelow('process', names) + id);
-      const open = refusals.filter(({ isOpen }) => isOpen).map(({ revision }) => revision);
+      const open = refusals.map(({ revision }) => revision);
       if (lease && (own ?? instance) === instance) samples.set(JSON.stringify([names, version, open]), lease);
     }
   return samples;
@@ -93,36 +89,19 @@ export function progressIn({ kvs, place, revision, problems }: LayerContent, cha
   return { ...progressOf(kvs, [], place, change), revision: `${revision}`, isSynced: true, problems };
 }
 
-/**
- * Returns the keys of a file that belong to a refused change, with their stored values. An import writes them again, because a
- * process would otherwise accept the rest of the file without them.
- */
-export function rewritesOf(layer: LayerContent, leaves: readonly Leaf[], writes: Writes): Writes {
-  const keys = keysOf(layer, leaves).filter((key) => !writes.has(key));
-  const refusals = refusalsOf(layer, keys);
-  const isInFile = ({ path }: SettingIssue): boolean => path === '' || leaves.some((leaf) => areRelated(leaf.path, pathIn(path)));
-  // The same values would only be refused again.
-  if (writes.size === 0 && refusals.some(({ issues }) => issues.some(isInFile))) return new Map();
-  const revisions = new Set(refusals.map(({ revision }) => revision));
-  const refused = keys.filter((key) => revisions.has(`${layer.stored.get(key)?.revision}`));
-  // The keys within an object go with it, because a trial of the object would remove them.
-  const isRewritten = (key: string): boolean => !writes.has(key) && refused.some((one) => key === one || key.startsWith(`${one}.`));
-  return new Map(layer.settings.flatMap(({ key = '' }) => (isRewritten(key) ? [[key, layer.stored.get(key)?.value]] : [])));
-}
-
 /** Returns the stored settings that every process accepts without using them. Finds unknown names also in lists, and without a JSON Schema. */
 export function droppedByAll({ place, processes }: LayerContent, leaves: readonly Leaf[]): readonly SettingIssue[] {
   // A lower layer may have settings for a service that does not run.
   if (place.names.length < 2) return [];
   const [first = [], ...others] = processes.map(({ issues, refusals }) =>
-    issues.filter(({ path }) => !refusals.some((one) => one.isOpen && one.issues.some((issue) => issue.path === path))),
+    issues.filter(({ path }) => !refusals.some((one) => one.issues.some((issue) => issue.path === path))),
   );
   const isInFile = (path: readonly string[]): boolean =>
     leaves.some((leaf) => areRelated(leaf.path, path) && (path.length <= leaf.path.length || !isPlain(leaf.value)));
   return first.filter(({ path }) => isInFile(pathIn(path)) && others.every((issues) => issues.some((issue) => issue.path === path)));
 }
 
-/** Resolves once all processes use the file. Takes back a change that they all refuse. @throws ConclaveError `not-accepted`, `cancelled` */
+/** Resolves once all processes use the file. Takes back a change that has made them all refuse the store. @throws ConclaveError `not-accepted`, `cancelled` */
 export async function awaitVerdict(client: Namespace, written: WrittenImport, options: VerdictOptions): Promise<SettingsProgress> {
   const { layer, revision } = written;
   const stays = revision === 0n ? 'Nothing was written' : `The import stays in the store, as revision ${revision}`;
@@ -136,7 +115,7 @@ export async function awaitVerdict(client: Namespace, written: WrittenImport, op
   try {
     await written.answered();
     now = await LayerContent.read(client, layer.place, options);
-    progress = progressIn(now, revision || layer.revision);
+    progress = progressIn(now, revision || undefined);
   } catch (cause) {
     throw failure(`the verdict of the processes is not known: ${(cause as Error).message}. ${stays}`, { cause });
   }
@@ -154,43 +133,39 @@ export async function awaitVerdict(client: Namespace, written: WrittenImport, op
 function objectionTo(
   written: WrittenImport,
   { now, progress }: { readonly now: LayerContent; readonly progress: SettingsProgress },
-  { prune, allowNew, force }: VerdictOptions,
+  { allowNew, force }: VerdictOptions,
 ): Objection | undefined {
-  const { leaves, writes, revision } = written;
+  const { layer, leaves, writes, revision } = written;
   const { total, accepted, refused, lagging } = progress;
   const having = (state: ProcessProgress['state']) => progress.processes.filter((one) => one.state === state);
   if (total === 0) return { reason: 'the processes have stopped reporting: find out whether the file has ended them' };
   const reasons: string[] = [];
-  if (refused > 0 && revision !== 0n) reasons.push(`the import was ${refusedBy(having('refused'))}`);
+  const wasValid = revision !== 0n && layer.refusals.length === 0;
+  if (refused > 0) reasons.push(wasValid ? `the import was ${refusedBy(having('refused'))}` : whyWaiting(having('refused')));
   if (lagging > 0) reasons.push(`no answer came in time from ${processNames(having('lagging'))}`);
   if (reasons.length > 0 && accepted > 0) reasons.push(`${accepted} of ${total} processes accepted it`);
-  if (reasons.length > 0) return { reason: reasons.join('; '), isUnanimous: refused === total };
+  if (reasons.length > 0) return { reason: reasons.join('; '), isUnanimous: wasValid && refused === total };
 
   const start = prefixBelow(now.place.layer, now.place.names);
   const changed = laterChange(written, now.stored, [...writes.keys(), ...leaves.map(({ path }) => start + textOf(path))]);
   if (changed !== undefined) return { reason: changed };
-  // A process keeps a value whose deletion it has refused. Only the author key has the revision of that deletion.
-  const authors = new Set([...now.stored.keys()].map(authorKeyOf));
-  const isOfDeletion = (key: string): boolean => key.startsWith(start) && /^[^/]+\/by$/.test(key.slice(start.length)) && !authors.has(key);
-  const earlier = refusalsOf(now, [...keysOf(now, leaves), ...(prune === true ? [...now.stored.keys()].filter(isOfDeletion) : [])]);
-  if (earlier.length > 0)
-    return {
-      reason: `an earlier change of these settings is still ${refusedBy(earlier)} (correct the file, or deploy code that accepts it)`,
-    };
+  // A process of 0.9.0 accepts a change beside an earlier one that it refuses.
+  const earlier = now.refusals.filter((one) => BigInt(one.revision) < revision);
+  if (earlier.length > 0) return { reason: whyWaiting(earlier) };
   const dropped = allowNew === true || force === true ? [] : droppedByAll(now, leaves);
-  return dropped.length === 0 ? undefined : { reason: `no process uses ${sentenceOf(dropped)}`, isUnanimous: true };
+  return dropped.length === 0 ? undefined : { reason: `no process uses ${sentenceOf(dropped)}`, isUnanimous: wasValid };
 }
 
 /** Restores the values from before the import. The entry has the action `import`, so that no release takes it for a manual change. */
 async function takeBack(client: Namespace, written: WrittenImport, options: VerdictOptions): Promise<bigint> {
-  const { layer, writes, rewritten, revision: undoes } = written;
+  const { layer, writes, revision: undoes } = written;
   const plan = ({ stored }: { readonly stored: Stored }): Writes => {
     const changed = laterChange(written, stored, [...writes.keys()]);
     if (changed !== undefined) throw recipeError('not-accepted', changed);
     return new Map([...writes.keys()].map((key) => [key, layer.stored.get(key)?.value]));
   };
   const change = { action: 'import', undoes, by: options.by, reason: 'the processes have refused it' };
-  return (await writeChecked(client, { ...change, place: layer.place, plan, rewritten, isExact: false, force: true }, options)).revision;
+  return (await writeChecked(client, { ...change, place: layer.place, plan, isExact: false, force: true }, options)).revision;
 }
 
 /** Describes a change since the import of one of some keys, or of a key above or within them. */
@@ -203,32 +178,4 @@ function laterChange({ layer, writes, revision }: WrittenImport, now: Stored, ke
     .filter((key) => !isAuthorKey(key) && now.get(key)?.revision !== expected(key))
     .find((key) => keys.some((own) => `${own}.`.startsWith(`${key}.`) || key.startsWith(`${own}.`)));
   return changed && `${changed.slice(changed.lastIndexOf('/') + 1)} was changed again meanwhile, so look at the history`;
-}
-
-function keysOf(layer: LayerContent, leaves: readonly Leaf[]): readonly string[] {
-  return leaves.flatMap(({ path }) => layer.keyAt(path) ?? []);
-}
-
-/** Returns the open refusals of the transactions that have written some keys, each with its process. */
-function refusalsOf({ stored, processes }: LayerContent, keys: readonly string[]) {
-  const revisions = new Set(keys.map((key) => `${stored.get(key)?.revision}`));
-  return processes.flatMap(({ id, process, refusals }) =>
-    refusals.filter(({ isOpen, revision }) => isOpen && revisions.has(revision)).map((refusal) => ({ ...refusal, id, process })),
-  );
-}
-
-function refusedBy(refusals: readonly Pick<ReportedProcess, 'id' | 'process' | 'issues'>[]): string {
-  return `refused by ${processNames(refusals)}: ${sentenceOf(refusals.flatMap(({ issues }) => issues))}`;
-}
-
-function sentenceOf(issues: readonly SettingIssue[]): string {
-  return [...new Set(issues.map(({ path, reason }) => `${path || 'all settings'}: ${reason}`))].slice(0, namedMax).join('; ');
-}
-
-export function processNames(processes: readonly Pick<ReportedProcess, 'id' | 'process'>[]): string {
-  return listed([...new Set(processes.map(({ id, process }) => (process ? describeProcess(process) : `process ${id}`)))]);
-}
-
-export function listed(names: readonly string[]): string {
-  return names.slice(0, namedMax).join(', ') + (names.length > namedMax ? ` and ${names.length - namedMax} more` : '');
 }

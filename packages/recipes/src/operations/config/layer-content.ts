@@ -1,5 +1,5 @@
 import { ConclaveError, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
-import { type ReportedProcess, reportPrefixes, reportsIn, type ServiceReport } from '../../config/reports/report.ts';
+import { type Refusal, type ReportedProcess, reportPrefixes, reportsIn, type ServiceReport } from '../../config/reports/report.ts';
 import { type LayerAddress, Layout, prefixBelow, prefixesAround, type Stored, subjectOf, textOf } from '../../config/storage/layout.ts';
 import { Secrets, secretRoot } from '../../config/storage/secrets.ts';
 import { depthMax, isTooDeep, merged, type Setting, setsPath, valueAt, winningSetting } from '../../config/values/setting.ts';
@@ -74,6 +74,11 @@ export class LayerContent {
   /** Processes that read the layer and report. */
   get processes(): readonly ReportedProcess[] {
     return this.#reports.flatMap(({ processes }) => processes).filter(({ instance }) => (this.place.names[2] ?? instance) === instance);
+  }
+
+  /** Waiting transactions, each with the process that reports it. */
+  get refusals(): readonly (Refusal & Pick<ReportedProcess, 'id' | 'process'>)[] {
+    return this.processes.flatMap(({ id, process, refusals }) => refusals.map((refusal) => ({ ...refusal, id, process })));
   }
 
   /** Warning for a layer whose secrets are known only by their looks, or by the marks of operators. */

@@ -107,7 +107,6 @@ onEveryTarget('the operations on settings', (target) => {
     expect(await ops.config.check('cart', 'http.timeoutMs', 'soon')).toMatchObject({ isValid: true, isChecked: false });
     const strict = await open();
     const wide = await open({ schema: schemaUpTo(5_000) });
-    const before = (await ops.config.list()).revision;
     const { services } = await ops.config.check('cart', 'http.timeoutMs', 2_000);
     expect(services.map(({ result }) => result).sort()).toEqual(['invalid', 'valid']);
     await expect(ops.config.set('cart', 'http.timeoutMs', 2_000)).rejects.toMatchObject(
@@ -116,7 +115,7 @@ onEveryTarget('the operations on settings', (target) => {
     await expect(ops.config.set('cart', 'http.timeoutMs', 0)).rejects.toMatchObject(failure('invalid-value', /must be greater than 0/));
     await expect(ops.config.set('cart', 'http.timeoutMS', 1)).rejects.toMatchObject(failure('invalid-value', /did you mean "timeoutMs"/));
     await expect(ops.config.set('cart', 'db.login', 'a')).rejects.toMatchObject(failure('invalid-value', /db\.host.*missing/));
-    expect((await ops.config.list()).revision).toBe(before);
+    expect((await store.list(prefix(`${cart}/`))).kvs).toEqual([]);
     await strict.close();
     await wide.close();
     await until(ops.config.watchProgress('cart'), ({ total }) => total === 0);
@@ -164,7 +163,6 @@ onEveryTarget('the operations on settings', (target) => {
     expect(await ops.config.progress('cart')).toMatchObject({ refused: 1 });
     await store.delete(`${cart}/pool.min`);
     expect(await until(ops.config.watchProgress('cart'), ({ isComplete }) => isComplete)).toMatchObject({ accepted: 2 });
-    expect(await ops.config.progress('cart', { revision: refused.revision })).toMatchObject({ refused: 1 });
     await expect(ops.config.wait('cart', { revision: 10 ** 9 })).rejects.toMatchObject({ code: 'future-revision' });
     expect(await ops.config.wait('unheard')).toMatchObject({ total: 0, isComplete: false });
   });
@@ -185,6 +183,7 @@ onEveryTarget('the operations on settings', (target) => {
     expect((await ops.config.wait('cart', { revision })).processes).toMatchObject([{ state: 'refused', issues: [{ path: 'db.host' }] }]);
     await ops.config.set('cart', 'db.host', 'c');
     const bad = await ops.config.set('cart', 'pool.min', 50);
+    await eventually('the copy', async () => (await store.list(prefix('conclave/last-good/'))).count > 0);
     await open();
     expect(await ops.config.wait('cart', { revision: bad.revision })).toMatchObject({ total: 2, refused: 2 });
     expect((await ops.config.list()).services).toMatchObject([{ refusing: 2 }]);
@@ -216,10 +215,10 @@ onEveryTarget('the operations on settings', (target) => {
 
   test('refuse an undo that the schema refuses, a lost update, and a misspelt name', async () => {
     await store.put(`${root}/service/prod/cart/http.timeoutMs`, '9000');
-    await open({ environment: 'prod', instance: 'cart-7' });
     const prod = { service: 'cart', environment: 'prod' };
     const seen = (await ops.config.get(prod)).revision;
     const { revision } = await ops.config.set(prod, 'http', { timeoutMs: 1 }, { ifRevision: seen });
+    await open({ environment: 'prod', instance: 'cart-7' });
     const attempts: [() => Promise<unknown>, string, RegExp][] = [
       [() => ops.changes.undo(revision), 'invalid-value', /greater than 1000/],
       [() => ops.config.unset(prod, 'http', { ifRevision: seen }), 'conflict', /by ada/],

@@ -1,12 +1,12 @@
-import { ConclaveError, type Feed, type KeyValue, type RequestOptions } from '@conclave/sdk';
-import { waitUntil, withCaller } from '@conclave/sdk/internal';
+import type { Feed, KeyValue, RequestOptions } from '@conclave/sdk';
+import { withCaller } from '@conclave/sdk/internal';
 import { reportPrefixes } from '../../config/reports/report.ts';
 import { seenAt } from '../../config/storage/conflicts.ts';
 import { byKey, Layout, locate, namesOf, prefixBelow, prefixesAround, subjectOf } from '../../config/storage/layout.ts';
 import { secretsAmong } from '../../config/storage/secrets.ts';
 import type { StoredLayer } from '../../config/values/setting.ts';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
-import { invalidArgument, recipeError, unknownNameError } from '../../core/errors.ts';
+import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import {
   type ChangeList,
   followHistory,
@@ -31,7 +31,7 @@ import type { SettingsFile } from './imported-file.ts';
 import { type ExportedSettings, LayerContent } from './layer-content.ts';
 import { checkKeepingSecrets } from './lost-secrets.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
-import { assertAffected, awaitFirstRecord, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
+import { assertAffected, awaitAnswers, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
 import {
   assertDefaultIsRead,
   type ConfiguredServices,
@@ -45,6 +45,7 @@ import {
   type TargetUse,
   toPlace,
 } from './target.ts';
+import { answersMs, assertInUse } from './waiting-change.ts';
 
 export interface RevealOptions {
   /** Shows the secret values of the store. Default: false. */
@@ -243,9 +244,10 @@ export class ConfigOperations {
 
   /**
    * Writes a setting to a layer, unless `check` finds it invalid. Removes the settings within it from that layer, but a
-   * secret only with `force`.
+   * secret only with `force`. While a process refuses the store, it waits up to 30 s for the answers of the processes.
    *
-   * @throws ConclaveError `invalid-value`, `conflict`, `invalid-argument`, `permission-denied`, …
+   * @throws ConclaveError `invalid-value`, `not-accepted` if the change is stored but waits for the correction of another setting,
+   * `conflict`, `invalid-argument`, `permission-denied`, …
    */
   async set(target: SettingsTarget, path: string, value: unknown, options: SettingSetOptions = {}): Promise<SettingChanged> {
     const checked = tables.set.check(options);
@@ -286,7 +288,7 @@ export class ConfigOperations {
    * It adopts the manual changes that the file agrees with, so that a later import can replace them without `overwrite`.
    *
    * @throws ConclaveError `invalid-argument` for a faulty or too large file, `invalid-value`, `conflict` for a manual change, a trial
-   * or a change after `ifRevision`, `permission-denied` also for the journal, `not-accepted` with `wait`, …
+   * or a change after `ifRevision`, `permission-denied` also for the journal, `not-accepted` with `wait` or as for `set`, …
    * @example
    * ```ts
    * import { operations } from '@conclave/recipes/operations';
@@ -305,15 +307,17 @@ export class ConfigOperations {
     const place = toPlace(target);
     try {
       if (force !== true) await this.#assertSpelling(target, checked, wait === true || allowNew === true ? 'pipeline' : 'write');
-      const { preview, layer, leaves, writes, rewritten, writesFor, adopt } = await planImport(client, place, { file, options: checked });
+      const { preview, layer, leaves, writes, writesFor, adopt } = await planImport(client, place, { file, options: checked });
       if (checked.preview === true) return preview;
       const authorship = authorshipIn(checked, by);
-      const edit = { place, plan: writesFor, rewritten, force, action: 'import', isExact: false, ...authorship };
-      const revision = writes.size === 0 ? 0n : (await writeChecked(client, edit, checked)).revision;
+      const edit = { place, plan: writesFor, force, action: 'import', isExact: false, ...authorship };
+      const change = writes.size === 0 ? undefined : await writeChecked(client, edit, checked);
+      const revision = change?.revision ?? 0n;
       await adopt({ ...checked, ...authorship });
+      if (wait !== true && change !== undefined) await assertInUse(client, change, checked);
       const result = { ...preview, revision: `${revision}` };
       if (wait !== true || layer.processes.length === 0) return result;
-      const written = { layer, leaves, writes, rewritten, revision, answered: () => this.wait(target, { revision, signal }) };
+      const written = { layer, leaves, writes, revision, answered: () => this.wait(target, { revision, signal }) };
       const progress = await awaitVerdict(client, written, { ...checked, ...authorship });
       return { ...result, progress, warnings: [...result.warnings, ...(await lostProcesses(client, layer, progress))] };
     } catch (error) {
@@ -352,35 +356,18 @@ export class ConfigOperations {
 
   /**
    * Resolves with the progress once no process lags, or when the time is up. `isComplete` tells whether all have accepted.
-   * If none reports, but the service has reported by default, it waits up to 7 s for one that has just started.
    *
    * @throws ConclaveError `invalid-argument` for a revision that does not affect the target, `cancelled`, `future-revision`,
    * `deadline-exceeded` if the store gives no answer at all, …
    */
   async wait(target: SettingsTarget, options: ProgressWaitOptions = {}): Promise<SettingsProgress> {
-    const { revision, timeoutMs = 30_000, signal } = tables.wait.check(options);
+    const { revision, timeoutMs = answersMs, signal } = tables.wait.check(options);
     const { client } = this.#operator;
     const due = client.runtime.monotonic() + timeoutMs;
-    let last = await this.progress(target, { revision, signal, deadlineMs: Math.max(timeoutMs, firstAnswerMs) });
-    const leftMs = (): number => Math.max(0, due - client.runtime.monotonic());
-    const follow = (resolve: (progress: SettingsProgress) => void, reject: (error: unknown) => void): (() => void) => {
-      const next = (now: SettingsProgress): void => {
-        last = now;
-        if (now.lagging === 0 && now.isSynced) resolve(now);
-      };
-      const complete = (): void =>
-        reject(new ConclaveError({ code: 'client-closed', message: 'the client is closed', outcome: 'not-applied' }));
-      const subscription = this.watchProgress(target, { revision }).subscribe({ next, error: reject, complete });
-      return () => subscription.unsubscribe();
-    };
-    const answers = (): Promise<SettingsProgress> =>
-      waitUntil(client, { deadlineMs: leftMs(), signal }, follow, (aborted) => {
-        if (aborted !== undefined) throw recipeError('cancelled', 'waiting for the processes was cancelled', aborted.reason);
-        return last;
-      });
-    if (last.lagging > 0 && leftMs() > 0) last = await answers();
-    if (last.total > 0 || leftMs() === 0) return last;
-    return (await awaitFirstRecord(client, toPlace(target), { deadlineMs: leftMs(), signal })) ? await answers() : last;
+    const first = await this.progress(target, { revision, signal, deadlineMs: Math.max(timeoutMs, firstAnswerMs) });
+    const deadlineMs = due - client.runtime.monotonic();
+    if (first.lagging === 0 || deadlineMs <= 0) return first;
+    return (await awaitAnswers(client, this.#progress(target, { revision }), { deadlineMs, signal })) ?? first;
   }
 
   /**
@@ -417,7 +404,9 @@ export class ConfigOperations {
     };
     try {
       if (force !== true) await this.#assertSpelling(target, options, 'write');
-      const { revision, whyUnchecked } = await writeChecked(client, edit, options);
+      const written = await writeChecked(client, edit, options);
+      await assertInUse(client, written, options);
+      const { revision, whyUnchecked } = written;
       return { revision: `${revision}`, isChecked: whyUnchecked === null, whyUnchecked };
     } catch (error) {
       throw withCaller(error);

@@ -13,6 +13,7 @@ import type { ProcessInfo } from '../../core/identity.ts';
 import type { Listing, Problem } from '../../core/listings/listing.ts';
 import { unusable, withLocal } from './change-check.ts';
 import { readBySchema, unknownValue } from './json-schema-validator.ts';
+import { issuesAgainst } from './progress.ts';
 import { fieldAt, pathsIn, type SettingField } from './setting-field.ts';
 import { StoredLayers } from './stored-layers.ts';
 import { TrialFleet, type TrialInfo } from './trial-info.ts';
@@ -242,16 +243,9 @@ export class Overview {
     };
   }
 
-  /** Returns the keys that a process does not use. If it knows of no refusal at the time of a change, those are only the invalid ones. */
-  #keysRefusedBy({ refusals, verdicts }: ReportedProcess): string[] {
-    return refusals.flatMap(({ revision, isOpen, issues }) => {
-      if (!isOpen) return [];
-      const at = BigInt(revision);
-      const keys = [...this.#stored.values()].filter((one) => one.revision === at).map(({ key }) => key);
-      if (verdicts === undefined || (verdicts.get(at) ?? 'accepted') !== 'accepted') return keys;
-      const named = keys.filter((key) => issues.some(({ path }) => `${path}.`.startsWith(`${locate(key)?.rest}.`)));
-      return named.length > 0 ? named : keys;
-    });
+  /** Returns the keys that a process does not use. */
+  #keysRefusedBy(process: ReportedProcess): string[] {
+    return [...this.#stored.values()].filter(({ revision }) => issuesAgainst(process, revision ?? 0n) !== undefined).map(({ key }) => key);
   }
 
   #assertSpelling(whole: unknown, path: readonly string[]): void {

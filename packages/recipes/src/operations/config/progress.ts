@@ -9,11 +9,11 @@ import {
   type RequestOptions,
 } from '@conclave/sdk';
 import { waitUntil } from '@conclave/sdk/internal';
-import { type ReportedProcess, reportPrefixes, reportsIn, type SettingIssue } from '../../config/reports/report.ts';
+import { type ProcessRecord, type ReportedProcess, reportsIn, type SettingIssue } from '../../config/reports/report.ts';
 import { type LayerAddress, locate, placeOf, prefixBelow, prefixesAround, storedLayers, subjectOf } from '../../config/storage/layout.ts';
 import { invalidArgument, recipeError } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import { type Listing, type Problem, watchListing } from '../../core/listings/listing.ts';
+import { type Listing, type ListQuery, type Problem, watchListing } from '../../core/listings/listing.ts';
 
 /** Answer of a process to a change. */
 export interface ProcessProgress {
@@ -27,7 +27,7 @@ export interface ProcessProgress {
   readonly since: string | null;
   /** Digest of its schema, which tells the versions of a service apart. */
   readonly version: string;
-  /** A process is `lagging` until it reports that it has seen the change. */
+  /** A process is `lagging` until it reports that it has seen the change. It has also `refused` a valid change that waits for another's correction. */
   readonly state: 'accepted' | 'refused' | 'lagging';
   /** Revision up to which it has seen the changes of its layers. */
   readonly revision: string;
@@ -47,37 +47,30 @@ export interface SettingsProgress extends Listing {
   readonly processes: readonly ProcessProgress[];
 }
 
-/** Time after its start within which a process that reports by default has written its record: 5 s, and a margin. */
-const firstRecordMs = 7_000;
-
 /**
- * Waits while no process that reads a layer reports, but one may have just started: by default, it reports only its schema at once.
- * Returns whether a process reports. Leaves failures of the store to the caller's next read.
+ * Resolves with the progress once no process lags, or with the latest one when the time is up. That is undefined without any answer.
  *
- * @throws ConclaveError `cancelled`
+ * @throws ConclaveError `cancelled`, `client-closed`, …
  */
-export function awaitFirstRecord(client: Namespace, place: LayerAddress, options: RequestOptions): Promise<boolean> {
-  const { deadlineMs = firstRecordMs, signal } = options;
-  const build = (kvs: readonly KeyValue[]) => {
-    const reports = reportsIn(kvs, []);
-    return {
-      hasRecord: reports.some(({ processes }) => processes.some(({ instance }) => (place.names[2] ?? instance) === instance)),
-      isExpected: reports.some(({ versions }) => versions.some(({ isBare }) => isBare)),
+export function awaitAnswers(
+  client: Namespace,
+  query: ListQuery<Omit<SettingsProgress, keyof Listing>>,
+  options: RequestOptions,
+): Promise<SettingsProgress | undefined> {
+  let last: SettingsProgress | undefined;
+  const follow = (resolve: (progress: SettingsProgress) => void, reject: (error: unknown) => void): (() => void) => {
+    const next = (now: SettingsProgress): void => {
+      last = now;
+      if (now.lagging === 0 && now.isSynced) resolve(now);
     };
-  };
-  const follow = (resolve: (hasRecord: boolean) => void): (() => void) => {
-    const subscription = watchListing(client, { subject: 'the reports', prefixes: reportPrefixes(place), build }).subscribe({
-      next({ hasRecord, isExpected, isSynced }) {
-        if (isSynced && (hasRecord || !isExpected)) resolve(hasRecord);
-      },
-      error: () => resolve(false),
-      complete: () => resolve(false),
-    });
+    const complete = (): void =>
+      reject(new ConclaveError({ code: 'client-closed', message: 'the client is closed', outcome: 'not-applied' }));
+    const subscription = watchListing(client, query).subscribe({ next, error: reject, complete });
     return () => subscription.unsubscribe();
   };
-  return waitUntil(client, { deadlineMs: Math.min(deadlineMs, firstRecordMs), signal }, follow, (aborted) => {
+  return waitUntil<SettingsProgress | undefined>(client, options, follow, (aborted) => {
     if (aborted !== undefined) throw recipeError('cancelled', 'waiting for the processes was cancelled', aborted.reason);
-    return false;
+    return last;
   });
 }
 
@@ -119,13 +112,10 @@ export function futureRevision(revision: bigint): ConclaveError {
   return new ConclaveError({ code: 'future-revision', message: `revision ${revision} does not exist yet`, outcome: 'not-applied' });
 }
 
-/** @param change - revision of the change. Default: the current content of the layers */
-export function progressOf(
+/** Returns a test of whether a process has seen the present content of its layers, among some keys. */
+export function currentAmong(
   kvs: readonly KeyValue[],
-  problems: Problem[],
-  place: LayerAddress,
-  change: bigint | undefined,
-): Omit<SettingsProgress, keyof Listing> {
+): (record: Pick<ProcessRecord, 'revision' | 'keys' | 'instance'>, service: readonly string[]) => boolean {
   const layers = new Map<string, { count: number; latest: bigint }>();
   for (const { key, modRevision } of kvs) {
     const found = locate(key);
@@ -133,22 +123,40 @@ export function progressOf(
     const { count, latest } = layers.get(subjectOf(found.place)) ?? { count: 0, latest: 0n };
     layers.set(subjectOf(found.place), { count: count + 1, latest: modRevision > latest ? modRevision : latest });
   }
-  // A process does not see the revisions of other layers, so it is also up to date if it has the current keys of its own.
-  const hasSeen = ({ revision, keys, instance }: ReportedProcess, service: readonly string[]): boolean => {
+  return ({ revision, keys, instance }, service) => {
     const names = instance === null ? service : [...service, instance];
     const own = storedLayers.slice(0, names.length + 1).flatMap((_, count) => layers.get(subjectOf(placeOf(names.slice(0, count)))) ?? []);
-    const isCurrent = own.every(({ latest }) => latest <= BigInt(revision)) && own.reduce((sum, { count }) => sum + count, 0) === keys;
-    return isCurrent || (change !== undefined && BigInt(revision) >= change);
+    return own.every(({ latest }) => latest <= BigInt(revision)) && own.reduce((sum, { count }) => sum + count, 0) === keys;
   };
+}
+
+/** Returns the issues that keep a process from using a change, or the present settings. Returns undefined if nothing does. */
+export function issuesAgainst({ refusals, kept, revision: seen }: ReportedProcess, change?: bigint): readonly SettingIssue[] | undefined {
+  // The report lists only the latest transactions that wait.
+  const isLater = change === undefined || (kept !== undefined && BigInt(kept.revision) < change && change <= BigInt(seen));
+  return refusals.find(({ revision }) => isLater || BigInt(revision) === change)?.issues;
+}
+
+/** @param change - revision of the change. Default: the current content of the layers */
+export function progressOf(
+  kvs: readonly KeyValue[],
+  problems: Problem[],
+  place: LayerAddress,
+  change: bigint | undefined,
+): Omit<SettingsProgress, keyof Listing> {
+  const isCurrent = currentAmong(kvs);
+  // A process does not see the revisions of other layers, so it is also up to date if it has the current keys of its own.
+  const hasSeen = (one: ReportedProcess, service: readonly string[]): boolean =>
+    isCurrent(one, service) || (change !== undefined && BigInt(one.revision) >= change);
   const processes = reportsIn(kvs, problems).flatMap(({ names, processes: all }) =>
     all
       .filter(({ instance }) => (place.names[2] ?? instance) === instance)
       .sort((one, other) => (one.id < other.id ? -1 : 1))
       .map((one): ProcessProgress => {
         const { id, instance, process, since, version, revision } = one;
-        const refusals = one.refusals.filter((refusal) => (change === undefined ? refusal.isOpen : BigInt(refusal.revision) === change));
-        const state = !hasSeen(one, names) ? 'lagging' : refusals.length > 0 ? 'refused' : 'accepted';
-        const issues = state === 'refused' && change !== undefined ? (refusals[0]?.issues ?? []) : one.issues;
+        const against = issuesAgainst(one, change);
+        const state = !hasSeen(one, names) ? 'lagging' : against === undefined ? 'accepted' : 'refused';
+        const issues = (state === 'refused' && change !== undefined ? against : undefined) ?? one.issues;
         return { id, environment: names[0], service: names[1], instance, process, since, version, state, revision, issues };
       }),
   );

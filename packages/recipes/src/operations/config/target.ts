@@ -148,7 +148,7 @@ export function directoryOf(kvs: readonly KeyValue[], problems: Problem[]): Dire
     else environments.set(names[0], (environments.get(names[0]) ?? 0) + count);
   }
   for (const { names, versions, processes } of reportsIn(kvs, problems)) {
-    const refusing = processes.filter(({ refusals }) => refusals.some(({ isOpen }) => isOpen)).length;
+    const refusing = processes.filter(({ refusals }) => refusals.length > 0).length;
     Object.assign(add(names), { hasSchema: Boolean(versions[0]?.schema), processes: processes.length, refusing });
     for (const { instance } of processes) add([...names, instance]);
   }

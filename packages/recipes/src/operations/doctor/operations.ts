@@ -119,8 +119,8 @@ export class DoctorOperations {
       }),
       source({
         areas: ['settings'],
-        read: (options) => readListing(client, refusalQuery(client), options),
-        watch: () => watchListing(client, refusalQuery(client)),
+        read: (options) => readListing(client, refusalQuery, options),
+        watch: () => watchListing(client, refusalQuery),
         examine: (all) => [withProblems(examineSettings(all), all.problems)],
       }),
       source({

@@ -1,7 +1,7 @@
 import { scheduleRoot } from '../../jobs/layout.ts';
 import type { Contender } from '../../waitlist/queues.ts';
 import type { Refusals, RefusingService, SettingsUse } from '../config/refusing-services.ts';
-import type { StoppingChange } from '../config/stopping-changes.ts';
+import { listed } from '../config/waiting-change.ts';
 import type { Absence } from '../core/absence.ts';
 import type { ElectionInfo } from '../election/operations.ts';
 import type { FlagList } from '../flags/operations.ts';
@@ -241,10 +241,10 @@ function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault 
   };
 }
 
-export function examineSettings({ services, processes, refusing, stopping, uses }: Refusals): Examination {
+export function examineSettings({ services, processes, refusing, uses }: Refusals): Examination {
   const summary =
     services === 0 ? 'no service' : `${counted(services, 'service')}, ${counted(processes, 'process', 'processes')} reporting`;
-  return { faults: [...stopping.map(stopFault), ...refusing.map(refusalFault)], losses: mixedEnvironments(uses), summary };
+  return { faults: [...refusing.flatMap(stopFault), ...refusing.flatMap(refusalFault)], losses: mixedEnvironments(uses), summary };
 }
 
 /** Counts only running processes, because stored settings of another environment get no calls. */
@@ -268,32 +268,69 @@ function mixedEnvironments(uses: readonly SettingsUse[]): LongWait[] {
   ];
 }
 
-function stopFault({ environment, service, revision, paths }: StoppingChange): Fault {
-  return {
-    code: 'setting-stops-start',
-    severity: 'critical',
-    subject: service,
-    title: `A new process of ${service}${environment === 'default' ? '' : ` in ${environment}`} cannot start with the stored settings`,
-    evidence: paths.map((path) => `${path || 'all settings'}: invalid since the change at revision ${revision}`),
-    cure: 'Correct the setting with conclave config set, undo the change, or deploy code that accepts it. Until then, keep the running processes.',
-    command: `conclave changes undo ${revision}`,
-  };
+function stopFault(refusing: RefusingService): Fault[] {
+  const { service, processes, failedStarts } = refusing;
+  const withoutCopy = processes.filter(({ kept }) => kept?.program === null);
+  if (failedStarts.length + withoutCopy.length === 0) return [];
+  const { cure, command } = cureOf(refusing);
+  return [
+    {
+      code: 'setting-stops-start',
+      severity: 'critical',
+      subject: service,
+      title: `A new process of ${serviceName(refusing)} cannot start with the stored settings`,
+      evidence: [
+        ...reasonsOf(refusing),
+        ...failedStarts.map(({ process }) => `the start of ${processOf(process)} has failed`),
+        ...withoutCopy.map(({ process }) => `${processOf(process)} has no last good copy, and its log says why`),
+      ],
+      cure: `${cure} Until then, keep the running processes.`,
+      command,
+    },
+  ];
 }
 
-function refusalFault({ environment, service, total, processes }: RefusingService): Fault {
-  const issues = processes.flatMap((one) => one.issues);
-  const reasons = new Set(issues.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)));
-  const [revision, ...others] = new Set(processes.map((one) => one.revision));
+function refusalFault(refusing: RefusingService): Fault[] {
+  const { service, total, processes, waiting } = refusing;
+  if (processes.length === 0) return [];
+  const { cure, command } = cureOf(refusing);
+  const transactions = Map.groupBy(waiting, ({ revision }) => revision);
+  return [
+    {
+      code: 'setting-refused',
+      severity: 'warning',
+      subject: service,
+      title: `${processes.length} of ${counted(total, 'process', 'processes')} of ${serviceName(refusing)} refused a setting`,
+      evidence: [
+        ...reasonsOf(refusing),
+        ...[...transactions].map(([revision, all]) => `the change of ${listed(all.map(({ path }) => path))} at revision ${revision} waits`),
+        `refused by ${listed(processes.map(({ process }) => processOf(process)))}`,
+      ],
+      cure: `${cure} Until then, these processes keep their last good values, and all later changes wait.`,
+      command,
+    },
+  ];
+}
+
+/** Offers an undo only if it takes a value from no process. */
+function cureOf({ environment, service, cause, accepting }: RefusingService): Pick<Fault, 'cure' | 'command'> {
   const where = environment === 'default' ? [] : [`--env=${environment}`];
-  return {
-    code: 'setting-refused',
-    severity: 'warning',
-    subject: service,
-    title: `${processes.length} of ${counted(total, 'process', 'processes')} of ${service}${where.length === 0 ? '' : ` in ${environment}`} refused a setting`,
-    evidence: [...reasons, ...processes.map(({ process, revision }) => `${processOf(process)} refused the change at revision ${revision}`)],
-    cure: 'Undo the change, or correct the setting with conclave config set. The processes keep their last good values.',
-    command: others.length === 0 ? `conclave changes undo ${revision}` : commandLine('config history', [service], where),
-  };
+  const history = commandLine('config history', [service], where);
+  if (accepting.length > 0) {
+    const others = listed(accepting.map(({ process }) => processOf(process)));
+    const cure = `The cause is a schema or a variable that differs from that of ${others}, where the value is accepted. Deploy a schema that accepts it too, or set a value that all accept.`;
+    return { cure, command: history };
+  }
+  const cure = 'Correct the setting with conclave config set, undo its change, or deploy a schema that accepts it.';
+  return { cure, command: cause === undefined ? history : `conclave changes undo ${cause}` };
+}
+
+function reasonsOf({ issues }: RefusingService): readonly string[] {
+  return [...new Set(issues.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)))];
+}
+
+function serviceName({ environment, service }: RefusingService): string {
+  return environment === 'default' ? service : `${service} in ${environment}`;
 }
 
 export function examineFlags({ flags, problems }: FlagList): Examination {

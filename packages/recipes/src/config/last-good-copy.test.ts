@@ -1,0 +1,213 @@
+// Tests of the copy's life and cost, and of what operators are told while changes wait, in virtual time.
+import { type Config, type ConfigOptions, config } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, type ConnectOptions, prefix } from '@conclave/sdk';
+import { cluster } from '@conclave/testing';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { z } from 'zod';
+
+const dayMs = 86_400_000;
+const schema = z.object({ host: z.string().default('localhost'), port: z.number().default(1), limit: z.number().default(10) });
+const layer = 'conclave/config/1/service/default/cart/';
+const copies = prefix('conclave/last-good/');
+
+let c: Awaited<ReturnType<typeof cluster>>;
+let client: Client;
+let warnings: string[];
+beforeEach(async () => {
+  c = await cluster();
+  client = await c.client();
+  warnings = [];
+  await write('limit', 50);
+});
+afterEach(() => c.close());
+
+async function write(path: string, value: unknown): Promise<bigint> {
+  const { revision } = await c.run(client.put(layer + path, JSON.stringify(value)));
+  await c.advance(1_500);
+  return revision;
+}
+
+async function start(options: Partial<ConfigOptions> = {}, connection: Partial<ConnectOptions> = {}): Promise<Config<unknown>> {
+  const warn = ({ code }: { code?: unknown }, message: string): void => void (code && warnings.push(message));
+  const own = await c.client({ log: { debug() {}, info() {}, warn, error: warn }, ...connection });
+  return await c.run(config(own, 'cart', { schema, ...options }));
+}
+
+const stored = async () => (await c.run(client.list(copies))).kvs;
+const findings = async () => (await c.run(operations(client).doctor.check())).findings;
+
+describe('the last good copy', () => {
+  test('is saved when a script closes its client at once', async () => {
+    const own = await c.client();
+    await c.run(config(own, 'cart', { schema, report: false }));
+    await own.close();
+    expect(await stored()).toHaveLength(1);
+  });
+
+  test('does not delay the end of a process by more than a second in an outage', async () => {
+    const own = await c.client();
+    await c.run(config(own, 'cart', { schema, report: false }));
+    c.isolate(own);
+    const began = c.runtime.monotonic();
+    await own.close();
+    expect(c.runtime.monotonic() - began).toBeLessThan(1_100);
+  });
+
+  test('is written once for a change, and leaves one lease, however many processes run', async () => {
+    for (let count = 0; count < 40; count++) await start({ report: false });
+    await c.advance(1_500);
+    const [before] = await stored();
+    await write('limit', 60);
+    expect(before?.version).toBe(1n);
+    expect(await stored()).toMatchObject([{ version: 2n }]);
+    expect(await c.run(client.lease.list())).toHaveLength(1);
+    expect(warnings).toEqual([]);
+  });
+
+  test('is saved again when its save has failed in an outage', async () => {
+    const own = await c.client();
+    await c.run(config(own, 'cart', { schema, report: false }));
+    c.isolate(own);
+    await c.advance(60_000);
+    c.heal();
+    await c.until(async () => (await client.list(copies)).count === 1);
+  });
+
+  test('replaces a damaged one during a refusal', async () => {
+    await start();
+    await write('port', 'x');
+    const [{ key = '' } = {}] = await stored();
+    await c.run(client.put(key, '{'));
+    await c.advance(1_500);
+    expect((await start()).value).toMatchObject({ limit: 50 });
+  });
+
+  test('is saved again each day, and lasts four days', async () => {
+    const own = await c.client();
+    c.stepWall(own, dayMs - (c.runtime.wall() % dayMs) - 60_000);
+    await c.run(config(own, 'cart', { schema, report: false }));
+    await c.advance(30_000);
+    expect(await stored()).toMatchObject([{ version: 1n }]);
+    await c.advance(60_000);
+    const [copy] = await stored();
+    expect(copy?.version).toBe(2n);
+    expect(await c.run(client.lease.timeToLive(copy?.lease ?? 0n))).toMatchObject({ grantedTtlSeconds: (4 * dayMs) / 1_000 });
+  });
+
+  test('is never made of the defaults of a lazy start, which stays unsynced until the store is corrected', async () => {
+    await write('port', 'x');
+    const settings = await start({ lazy: true });
+    await c.advance(5_000);
+    expect(settings.value).toMatchObject({ limit: 10 });
+    expect(settings.state).toMatchObject({ isSynced: false, issues: [{ path: 'port' }] });
+    expect(await stored()).toEqual([]);
+    expect((await findings()).map(({ code }) => code)).toEqual(['setting-stops-start', 'setting-refused']);
+    await write('port', 2);
+    expect(settings.value).toMatchObject({ limit: 50 });
+    expect(settings.state.isSynced).toBe(true);
+  });
+
+  test('of an instance goes with its last setting', async () => {
+    const key = 'conclave/config/1/instance/default/cart/a/limit';
+    await c.run(client.put(key, '7'));
+    await start({ instance: 'a' });
+    await c.advance(1_500);
+    await c.run(client.delete(key));
+    await c.advance(1_500);
+    expect(await stored()).toMatchObject([{ value: expect.not.stringContaining('instance') }]);
+  });
+});
+
+describe('a failed start', () => {
+  test('is a finding for ten minutes', async () => {
+    await write('port', 'x');
+    await expect(start()).rejects.toMatchObject({ code: 'invalid-value', message: expect.stringContaining('no last good copy') });
+    expect(await findings()).toMatchObject([{ code: 'setting-stops-start', severity: 'critical' }]);
+    await c.advance(605_000);
+    expect(await findings()).toEqual([]);
+  });
+
+  test('is no finding if the store is not to blame', async () => {
+    await expect(start({ defaults: { port: 'x' } })).rejects.toMatchObject({ code: 'invalid-value' });
+    expect(await findings()).toEqual([]);
+  });
+});
+
+describe('while a bad port holds up the changes', () => {
+  const waits = { code: 'not-accepted', outcome: 'applied', message: expect.stringMatching(/port.*(\.|$)/) };
+  const cure = { message: expect.stringMatching(/correct or delete/i) };
+  let settings: Config<unknown>;
+  let bad: string;
+  beforeEach(async () => {
+    settings = await start();
+    await c.advance(1_500);
+    ({ revision: bad } = await c.run(operations(client).config.set('cart', 'port', 'x', { force: true })));
+    await c.advance(1_500);
+  });
+
+  test.for([
+    ['set', () => operations(client).config.set('cart', 'limit', 60)],
+    ['unset', () => operations(client).config.unset('cart', 'limit')],
+    ['an import', () => operations(client).config.import('cart', { name: 'a.yaml', text: 'host: new' })],
+    ['an import that waits', () => operations(client).config.import('cart', { name: 'a.yaml', text: 'host: new' }, { wait: true })],
+    ['write', () => settings.set('limit', 60, { layer: 'service' })],
+  ] as const)('%s stores its change, and says which setting to correct', async ([, change]) => {
+    const error = await c.run<unknown>(change).catch((cause: unknown) => cause);
+    expect(error).toMatchObject(waits);
+    expect(error).toMatchObject(cure);
+    const before = settings.value;
+    await c.run(operations(client).config.set('cart', 'port', 1));
+    expect(before).toEqual({ host: 'localhost', port: 1, limit: 50 });
+    expect(settings.value).not.toEqual(before);
+  });
+
+  test.for([
+    ['write', () => settings.set('port', 2, { layer: 'service' })],
+    ['an undo', () => operations(client).changes.undo(bad)],
+    ['an import', () => operations(client).config.import('cart', { name: 'a.yaml', text: 'port: 2' }, { wait: true, overwrite: true })],
+  ] as const)('%s that corrects it succeeds', async ([, change]) => {
+    await c.run<unknown>(change);
+    expect(settings.state.issues).toEqual([]);
+  });
+
+  test('a change of another service does not wait', async () => {
+    await expect(c.run(operations(client).config.set('billing', 'limit', 60, { force: true }))).resolves.toBeDefined();
+  });
+
+  test('the log names the port, and each further setting that waits', async () => {
+    await write('limit', 60);
+    await write('limit', 70);
+    expect(warnings).toEqual([expect.stringMatching(/later changes wait.*port/), expect.stringMatching(/changes of limit wait.*port/)]);
+  });
+
+  test('the doctor lists the changes that wait, and offers to undo the invalid one', async () => {
+    const later = await write('limit', 60);
+    const evidence = expect.arrayContaining([expect.stringMatching(/^port: /), `the change of limit at revision ${later} waits`]);
+    expect(await findings()).toMatchObject([{ code: 'setting-refused', evidence, command: `conclave changes undo ${bad}` }]);
+  });
+
+  test('the doctor offers no undo while another program accepts the value', async () => {
+    await start({ schema: schema.extend({ port: z.string() }) });
+    await c.advance(1_500);
+    expect(await findings()).toMatchObject([{ cure: expect.stringContaining('schema'), command: 'conclave config history cart' }]);
+  });
+
+  test('a change counts as refused behind more transactions than a report lists', async () => {
+    const first = await write('limit', 0);
+    for (let limit = 1; limit <= 12; limit++) await write('limit', limit);
+    expect(await c.run(operations(client).config.progress('cart', { revision: first }))).toMatchObject({ refused: 1 });
+  });
+});
+
+test.for([
+  ['beside a healthy process', true],
+  ['after the last process has ended', false],
+] as const)('an import that waits and does not prune idles for less than a second %s', async ([, isRunning]) => {
+  const settings = await start();
+  await c.advance(1_500);
+  if (!isRunning) await c.run(settings.close());
+  const began = c.runtime.monotonic();
+  await c.run(operations(client).config.import('cart', { name: 'a.yaml', text: 'host: new' }, { wait: true }));
+  expect(c.runtime.monotonic() - began).toBeLessThan(1_000);
+});
