@@ -1,11 +1,11 @@
 import { isDeepStrictEqual } from 'node:util';
 import { pathIn, textOf } from '../storage/layout.ts';
 import { looksSecret, secretPartsOf } from '../storage/secrets.ts';
-import { type JsonSchema, rewritten } from '../validation/json-schema.ts';
+import { declares, type JsonSchema, rewritten } from '../validation/json-schema.ts';
 import type { Accepted, ConfigIssue } from '../validation/schema-validator.ts';
 import { textsOf, withoutQuotes, wordLength } from '../values/quotes.ts';
-import { areRelated, partsOf, type Setting, setsPath } from '../values/setting.ts';
-import { bareSchema } from './bare-schema.ts';
+import { areRelated, hasPath, partsOf, type Setting, setsPath } from '../values/setting.ts';
+import { bareSchema, withoutSecretChoices } from './bare-schema.ts';
 import type { LocalValue, SettingIssue } from './report.ts';
 
 type Path = readonly string[];
@@ -17,15 +17,26 @@ const issuesMax = 10;
 const reasonCharactersMax = 500;
 const omitted = 'the value is not in use (the reason is omitted because it may reveal a secret)';
 
-/** Decides which parts of its settings a process may write into the store. A value is secret by its path, or by its looks. */
+interface Source {
+  readonly secretPaths: readonly Path[];
+  /** Paths that the options spell out. */
+  readonly namedPaths?: readonly Path[];
+}
+
+/**
+ * Decides which parts of its settings a process may write into the store. A value is secret by its path, or by its looks. A name that
+ * the program does not declare is a part of a value, such as an API key in a map of customers.
+ */
 export class Redaction {
-  readonly #source: { readonly secretPaths: readonly Path[] };
+  readonly #source: Source;
   readonly #isBare: boolean;
+  readonly #jsonSchema: () => JsonSchema | null | undefined;
 
   /** @param isBare - set to publish no value at all, because any may be a secret that nobody has declared */
-  constructor(source: { readonly secretPaths: readonly Path[] }, isBare: boolean) {
+  constructor(source: Source, isBare: boolean, jsonSchema: () => JsonSchema | null | undefined = () => null) {
     this.#source = source;
     this.#isBare = isBare;
+    this.#jsonSchema = jsonSchema;
   }
 
   /** Grows when an operator marks a path. */
@@ -33,8 +44,13 @@ export class Redaction {
     return this.#source.secretPaths;
   }
 
-  /** Returns a schema without examples, and without the defaults that may be secret. */
+  /** Returns a schema without examples, and without the defaults and choices that may be secret. */
   schema(schema: JsonSchema): JsonSchema {
+    return withoutSecretChoices(this.versioned(schema), this.#secret);
+  }
+
+  /** Returns the form of a schema whose digest names its version. It is the same in all releases, so that a start replaces their record. */
+  versioned(schema: JsonSchema): JsonSchema {
     if (this.#isBare) return bareSchema(schema, this.#secret);
     return rewritten(JSON.parse(JSON.stringify(schema)), [], (part, path) => {
       const isShown = path !== undefined && !this.#isSecret(path, part['default']);
@@ -59,25 +75,33 @@ export class Redaction {
       .flatMap((setting) =>
         partsOf(setting.value, setting.path)
           .filter(({ path }) => (setting.layer === 'file' ? !isLeftOut(path) : !path.includes('')))
-          .map(({ path, value }): LocalValue => {
+          .map(({ path, value }) => {
             const isCopy = (): boolean => longTextsOf([{ value }]).some((text) => secretTexts.some((secret) => text.includes(secret)));
-            const hidden = this.#whyHidden(setting, path, value) ?? (isCopy() ? 'secret' : undefined);
-            const shown = textOf(this.#upToSecret(path, setting.path.length));
-            return { layer: setting.layer, key: setting.key, path: shown, ...(hidden === undefined ? { value } : { hidden }) };
+            const declared = this.#showsNames(setting) ? path : this.#upToUndeclared(path);
+            const isCut = declared.length < path.length;
+            const hidden = this.#whyHidden(setting, path, value) ?? (isCopy() ? 'secret' : isCut ? 'not-reported' : undefined);
+            const shown = textOf(this.#upToSecret(declared, setting.path.length));
+            return { isCut, layer: setting.layer, key: setting.key, path: shown, ...(hidden === undefined ? { value } : { hidden }) };
           }),
       );
-    return [...new Map(values.map((one) => [JSON.stringify([one.layer, one.key, one.path]), one])).values()];
+    const distinct = [...new Map(values.map((one) => [JSON.stringify([one.layer, one.key, one.path]), one])).values()];
+    // Readers would let a path that was cut replace the declared ones below it.
+    const isParent = (path: string): boolean => path === '' || distinct.some((other) => other.path.startsWith(`${path}.`));
+    return distinct.flatMap(({ isCut, ...one }) => (isCut && isParent(one.path) ? [] : one));
   }
 
   /** Returns issues without the hidden values of the settings, which the messages of a schema may quote. */
   issues(all: readonly Issue[], settings: readonly Setting[]): readonly SettingIssue[] {
     if (all.length === 0) return [];
+    const published = settings.filter((setting) => this.#showsNames(setting));
     const issues = all.slice(0, issuesMax).map((issue) => {
-      const names = pathIn(issue.path);
-      const shown = this.#upToSecret(names);
+      const names = issue.path === '' ? [] : pathIn(issue.path);
+      const shown = this.#upToSecret(this.#upToUndeclared(names, published));
+      const isUnknown = issue.code === 'unknown-setting';
       // An unknown name in the store is needed to correct it.
-      const isKept = shown.length === names.length || (issue.code === 'unknown-setting' && issue.revision !== undefined);
-      return isKept ? issue : { ...issue, path: textOf(shown), reason: omitted };
+      if (shown.length === names.length || (isUnknown && issue.revision !== undefined)) return issue;
+      // An import would take the parent of an unknown name for a setting without an effect.
+      return { ...issue, path: isUnknown ? '' : textOf(shown), reason: omitted };
     });
     if (this.#isBare) return issues.map(bareIssue);
     const secrets = secretPartsOf(settings, this.#secret);
@@ -99,11 +123,30 @@ export class Redaction {
     return path.slice(0, Math.max(lengthMin, Math.min(path.length, ...lengths)));
   }
 
+  /** Cuts a path before the first name that neither the program declares nor a published setting has. */
+  #upToUndeclared(path: Path, published: readonly Setting[] = []): Path {
+    const schema = this.#jsonSchema();
+    const isKnown = (start: Path): boolean =>
+      declares(schema ?? {}, start) ||
+      this.#source.namedPaths?.some((one) => one.length >= start.length && areRelated(one, start)) ||
+      published.some((setting) => hasPath(setting, start));
+    const at = path.findIndex((_, count) => !isKnown(path.slice(0, count + 1)));
+    return at < 0 ? path : path.slice(0, at);
+  }
+
+  #showsNames({ layer, revision }: Setting): boolean {
+    return revision !== undefined || (!this.#isBare && layer !== 'env' && layer !== 'secret-file');
+  }
+
   #hiddenTexts(settings: readonly Setting[]): readonly string[] {
     const ofVariables = settings
       .filter(({ revision }) => revision === undefined)
       .flatMap((setting) => partsOf(setting.value, setting.path).filter(({ path, value }) => isFromVariable(setting, path, value)));
-    return [...textsOf(secretPartsOf(settings, this.#secret).map(({ value }) => value)), ...longTextsOf(ofVariables)];
+    const names = settings
+      .filter((setting) => !this.#showsNames(setting))
+      .flatMap(({ path, value }) => pathsWithin(value, path))
+      .map((path) => ({ value: path.slice(this.#upToUndeclared(path).length) }));
+    return [...textsOf(secretPartsOf(settings, this.#secret).map(({ value }) => value)), ...longTextsOf([...ofVariables, ...names])];
   }
 
   #isSecret(path: Path, value: unknown): boolean {
@@ -127,6 +170,12 @@ function bareIssue({ code, path, reason, revision }: Issue): SettingIssue {
 function isFromVariable({ layer, expanded = [] }: Setting, path: Path, value: unknown): boolean {
   if (typeof value === 'boolean') return false;
   return expanded.some((one) => areRelated(one, path)) || (layer === 'env' && typeof value !== 'number');
+}
+
+/** Returns the paths of the innermost parts of a value, also within lists. */
+function pathsWithin(value: unknown, path: Path): readonly Path[] {
+  const entries = typeof value === 'object' && value !== null ? Object.entries(value) : [];
+  return entries.length === 0 ? [path] : entries.flatMap(([name, part]) => pathsWithin(part, [...path, name]));
 }
 
 /** Returns the texts within some values, without short ones, which also occur within words. */

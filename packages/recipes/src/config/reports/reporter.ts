@@ -85,7 +85,7 @@ export class Reporter {
     const { client, names, active, verify, isBare } = init;
     const id = randomId(client.runtime, { parts: 1, bits: 52 });
     this.#key = prefixBelow('process', names.slice(0, 2)) + id;
-    const redaction = new Redaction(init.validator, isBare);
+    const redaction = new Redaction(init.validator, isBare, init.jsonSchema);
     this.#redaction = redaction;
     this.#participant = new Participant({
       client,
@@ -219,8 +219,9 @@ export class Reporter {
     // Building the report must not delay the start of the service.
     await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
     const description = this.#describe();
+    const versioned = description.schema && this.#redaction.versioned(this.#init.jsonSchema() ?? {});
     // A default report must not replace a full one with the same schema.
-    const version = digestOf(isBare ? [description.schema] : description.schema);
+    const version = digestOf(isBare ? [versioned] : versioned);
     const record = (): string => {
       const trials = { hasTrials: !isBare, trial: this.#participant.answer, isClosing: this.#service.isClosing || undefined };
       return JSON.stringify({ ...processOf(client), instance: names[2], version, since, ...this.#acceptance, ...trials });

@@ -78,14 +78,16 @@ export function unknownName(
   return undefined;
 }
 
-/** Returns whether a schema lists each name of a path. It is not enough that it takes any name. */
+/** Returns whether a schema lists the last name of a path, or has a list there. It is not enough that it takes any name. */
 export function declares(schema: JsonSchema, path: Path): boolean {
   let nodes: readonly unknown[] = [schema];
-  for (const name of path)
+  for (const [at, name] of path.entries()) {
+    const ofList = /^\d+$/.test(name) ? [['prefixItems', name], ['items']] : [];
+    const places = [['properties', name], ...ofList, ...(at < path.length - 1 ? [['additionalProperties']] : [])];
     nodes = nodes
       .flatMap((node) => alternativesOf(node, schema, new Set()))
-      .map((part) => valueAt(part, ['properties', name]))
-      .filter((node) => node !== undefined);
+      .flatMap((part) => places.map((place) => valueAt(part, place)).find((node) => node !== undefined) ?? []);
+  }
   return nodes.length > 0;
 }
 

@@ -3,7 +3,7 @@ import { withDigits } from '../../core/json-text.ts';
 import { textOf } from '../storage/layout.ts';
 import { declarationsIn, secretPartsOf } from '../storage/secrets.ts';
 import { textsOf, withoutQuotes } from '../values/quotes.ts';
-import { areRelated, type ConfigLayer, leavesOf, merged, type Setting, setsPath, valueAt, winningSetting } from '../values/setting.ts';
+import { areRelated, type ConfigLayer, hasPath, leavesOf, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
 import { type SchemaIssue, TypeResolver, type Validate } from './type-resolver.ts';
 import { keepsAll, type UnknownPath, UnknownPaths } from './unknown-paths.ts';
 
@@ -91,6 +91,11 @@ export class SchemaValidator<T> {
 
   get declaredPaths(): readonly (readonly string[])[] {
     return this.#declared;
+  }
+
+  /** Paths that the options `secret`, `secretFiles` and `env` spell out. */
+  get namedPaths(): readonly (readonly string[])[] {
+    return [...this.#declared, ...this.#init.variables.map(({ path }) => path)];
   }
 
   /** Settings of the layers outside of the store. */
@@ -187,8 +192,7 @@ export class SchemaValidator<T> {
     if (own.every(({ path, value }) => keepsAll(value, valueAt(output, path)))) return [];
     return (await this.#unknownPaths.in(merged(settings))).flatMap((unknown) =>
       own
-        .filter((setting) => setsPath(setting, unknown.path))
-        .filter(({ path, value }) => path.length >= unknown.path.length || valueAt(value, unknown.path.slice(path.length)) !== undefined)
+        .filter((setting) => hasPath(setting, unknown.path))
         .map((setting) => {
           const above = unknown.path.slice(0, -1);
           const isInSecret = this.secretPaths.some((secret) => secret.length <= above.length && areRelated(secret, above));

@@ -171,3 +171,8 @@ export function setsPath({ path: own, value }: Pick<Setting, 'path' | 'value'>, 
   }
   return inner !== undefined;
 }
+
+/** Returns whether a setting has each name of a path, in its own path or in its value. */
+export function hasPath({ path: own, value }: Pick<Setting, 'path' | 'value'>, path: readonly string[]): boolean {
+  return areRelated(own, path) && (own.length >= path.length || valueAt(value, path.slice(own.length)) !== undefined);
+}

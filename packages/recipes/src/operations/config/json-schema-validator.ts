@@ -3,7 +3,7 @@ import type { OutputUnit, SchemaDraft, Validator } from '@cfworker/json-schema';
 import type { Namespace, ValueIssue } from '@conclave/sdk';
 import { type JsonSchema, rewritten } from '../../config/validation/json-schema.ts';
 import { type Reading, TypeResolver } from '../../config/validation/type-resolver.ts';
-import { type Setting, valueAt } from '../../config/values/setting.ts';
+import { areRelated, type Setting, valueAt } from '../../config/values/setting.ts';
 import { holdingTime } from '../../core/time.ts';
 
 /** Stands for a value that a process has and does not report. It fits every schema. */
@@ -16,6 +16,8 @@ const patternCharactersMax = 200;
 /** Keywords whose errors only announce those of their parts. */
 const wrappers =
   /^(?:properties|patternProperties|items|prefixItems|additionalItems|allOf|if|dependentSchemas|\$ref|\$(?:recursive|dynamic)Ref|(?:additional|unevaluated)(?:Properties|Items))$/;
+/** Keywords that further names in an object would satisfy. */
+const wantsNames = /^(?:required|dependentRequired|minProperties)$/;
 /** Keywords that concern a value of the right type. */
 const limits = /^(?:min|max|exclusive|multipleOf|pattern$|format|uniqueItems)/;
 
@@ -35,10 +37,11 @@ export async function readBySchema(
     const check = checks.get(schema) ?? (await holdingTime(runtime, compile(schema)));
     checks.set(schema, check);
     if (typeof check === 'string') return check;
+    const hidden = settings.filter(({ value }) => value === unknownValue).map(({ path }) => path);
     return await new TypeResolver(settings, async (value) => {
       const json = asJson(value);
       if (json === undefined) return { issues: [{ message: 'a number has more digits than JSON Schema can check' }], hasThrown: true };
-      const issues = issuesOf(check(json), json);
+      const issues = issuesOf(check(json), json, hidden);
       return issues.length === 0 ? { value } : { issues };
     }).find();
   } catch (error) {
@@ -132,7 +135,7 @@ interface Issue extends ValueIssue {
 }
 
 /** Converts the errors of the validator to issues like those of a library. No message quotes a value. */
-function issuesOf(errors: readonly OutputUnit[], value: unknown): readonly Issue[] {
+function issuesOf(errors: readonly OutputUnit[], value: unknown, hidden: readonly (readonly string[])[]): readonly Issue[] {
   const issues: Issue[] = [];
   for (let at = 0; at < errors.length; at++) {
     const { keyword, keywordLocation, instanceLocation, error } = errors[at] as OutputUnit;
@@ -145,11 +148,13 @@ function issuesOf(errors: readonly OutputUnit[], value: unknown): readonly Issue
       }
       issues.push(
         ...ofUnion(
-          [...branches.values()].map((branch) => issuesOf(branch, value)),
+          [...branches.values()].map((branch) => issuesOf(branch, value, hidden)),
           path,
         ),
       );
     } else if (!wrappers.test(keyword) && valueAt(value, path) !== unknownValue) {
+      // A value that is not reported may be an object with the missing names, which the stored parts are merged into.
+      if (wantsNames.test(keyword) && hidden.some((one) => one.length <= path.length && areRelated(one, path))) continue;
       const missing = keyword === 'required' ? /"(.*)"/s.exec(error)?.[1] : undefined;
       const kind = limits.test(keyword) ? 'validation' : undefined;
       issues.push({ path: missing === undefined ? path : [...path, missing], keyword, kind, message: messageOf(keyword, error) });

@@ -29,7 +29,7 @@ test('describes the values that a reported schema accepts, without the choices o
   await c.advance(5_000);
   const { fields = [] } = await c.run(operations(client).config.get('cart'));
   expect(fields.map(({ path, kind, accepts }) => [path, kind, accepts])).toEqual([
-    ['apiKey', 'text', null],
+    ['apiKey', 'text', 'a text'],
     ['coerced', 'number', 'a number of at least 1'],
     ['count', 'integer', 'a whole number'],
     ['level', 'choice', 'one of "low", 2, null'],
