@@ -86,7 +86,7 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   /**
    * Environment variables, each with the path that it sets. A value is read as text. If the schema refuses that, it is read as
    * JSON, as a boolean such as `1` or `yes`, or as not set if it is empty. An empty variable never replaces the value of a lower
-   * layer: if the schema would accept it there, with another result, `config` rejects. Default: none.
+   * layer, or a default of the schema: if the schema would accept it there, with another result, `config` rejects. Default: none.
    */
   readonly env?: Readonly<Record<string, SettingPath<SchemaInput<Schema>>>> | undefined;
   /**

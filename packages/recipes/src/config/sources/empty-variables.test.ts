@@ -62,6 +62,37 @@ test.for<[string, z.ZodType, unknown, unknown]>([
   await expect(open(host, { defaults: { host: other } })).rejects.toMatchObject(refusal);
 });
 
+test('a default of the schema counts as a lower layer', async () => {
+  await expect(open(z.string().default('db'))).rejects.toMatchObject(refusal);
+  await expect(
+    open(
+      z
+        .string()
+        .default('true')
+        .transform((text) => text === 'true'),
+    ),
+  ).rejects.toMatchObject(refusal);
+  expect((await open(z.string().min(1).default('db'))).value).toEqual({ host: 'db' });
+  const renaming = z.object({ host: z.string().default('db') }).transform(({ host }) => ({ server: host }));
+  expect((await open(z.any(), { schema: renaming })).value).toEqual({ server: 'db' });
+});
+
+test.for<[string, z.ZodType]>([
+  ['an object', z.object({ host: z.string(), user: z.string() }).default({ host: 'db', user: 'cart' })],
+  ['a setting in an object', z.object({ host: z.string().default('db'), user: z.string() }).prefault({ user: 'cart' })],
+  ['a setting in an object that no layer has', z.object({ host: z.string().default('db'), user: z.string() })],
+])('the default of %s counts too', async ([, db]) => {
+  vi.stubEnv('CART_USER', '');
+  const options = { schema: z.object({ db }), env: { CART_HOST: 'db.host', CART_USER: 'db.user' } };
+  await expect(open(z.any(), options)).rejects.toMatchObject(refusal);
+});
+
+test('the empty text stays if the schema has no other default, or a layer has that text', async () => {
+  for (const host of [z.string().optional(), z.string().default('')]) expect((await open(host)).value).toEqual({ host: '' });
+  expect((await open(z.string().default('db'), { defaults: { host: '' } })).value).toEqual({ host: '' });
+  expect((await open(z.coerce.boolean().default(false))).value).toEqual({ host: false });
+});
+
 test('it is not set if the schema replaces it with catch', async () => {
   for (const host of ['db', 'other'])
     expect((await open(z.enum(['db', 'other']).catch('db'), { defaults: { host } })).value).toEqual({ host });

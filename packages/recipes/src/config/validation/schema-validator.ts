@@ -250,7 +250,7 @@ export class SchemaValidator<T> {
 function blankIssue({ path, setting: variable }: Pick<RefusedSetting, 'path' | 'setting'>, settings: readonly Setting[]): RefusedSetting {
   const lower = winningSetting(settings, path);
   const isStored = lower?.revision !== undefined;
-  const reason = `the variable ${isStored ? `${variable?.key} ` : ''}is empty, and a lower layer has another value: remove the variable or forbid empty text in the schema to use that value, or remove that value to use the empty text`;
+  const reason = `the variable ${isStored ? `${variable?.key} ` : ''}is empty, and a lower layer or a default of the schema has another value: remove the variable or forbid empty text in the schema to use that value, or remove that value to use the empty text`;
   return { path, reason, setting: isStored ? lower : variable };
 }
 

@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { isDate } from 'node:util/types';
 import type { ValueIssue } from '@conclave/sdk';
-import { areRelated, isPlain, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
+import { areRelated, isPlain, leavesOf, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
 import { readAs, spelledBoolean, type TypedText, valueFields } from '../values/typed-text.ts';
 
 /** Result of a schema. `hasThrown` is set if the issue is an error that the schema threw. */
@@ -28,7 +28,7 @@ export type Reading<T> = { readonly settings: readonly Setting[] } & (
 
 type Path = readonly string[];
 
-/** Empty variable that the schema would accept, but that yields to the value of a lower layer. */
+/** Empty variable that the schema would accept, but that yields to the value of a lower layer, or to a default of the schema. */
 interface Blank {
   readonly path: Path;
   readonly setting: Setting | undefined;
@@ -211,8 +211,15 @@ export class TypeResolver<T> {
       const asZero = output === undefined ? await this.#validate(withValue(merged(settings), path, 0)) : undefined;
       const isZero = output === 0 || output === 0n || isDeepStrictEqual(asZero, first.result);
       const isInList = path.some((_, depth) => Array.isArray(valueAt(merged([setting]), path.slice(0, depth))));
-      const lower = settings.slice(0, at).map((one) => valueAt(merged([one]), path));
-      const replacesValue = !isInList && (lower.findLast((value) => value !== undefined) ?? typed.text) !== typed.text;
+      const lower = settings
+        .slice(0, at)
+        .map((one) => valueAt(merged([one]), path))
+        .findLast((value) => value !== undefined);
+      const replacesValue =
+        !isInList &&
+        (lower === undefined
+          ? await this.#hasOtherDefault(merged(settings), first.result.value, path)
+          : (lower ?? typed.text) !== typed.text);
       if (!isZero && !replacesValue) continue;
       choices.set(id, unset);
       if (!isZero && output !== undefined) doubtful.push({ path, setting, output });
@@ -223,6 +230,20 @@ export class TypeResolver<T> {
     // The choice does not matter if the schema makes the same of both, such as false.
     for (const { path, setting, output } of doubtful) if (!isDeepStrictEqual(valueAt(value, path), output)) blanks.push({ path, setting });
     return attempt;
+  }
+
+  /** Returns whether the schema gives another value without the empty text at a path, or without an object that has only such texts. */
+  async #hasOtherDefault(input: unknown, output: T, path: Path): Promise<boolean> {
+    const isBlank = (leaf: unknown): boolean => typeof leaf === 'string' && leaf.trim() === '';
+    for (let above = path; above.length > 0 && leavesOf(valueAt(input, above)).every(isBlank); above = above.slice(0, -1)) {
+      const other = await this.#validate(merged([{ path: [], value: withValue(input, above, undefined) }]));
+      if (other.issues !== undefined) continue;
+      // A transform may have moved the field.
+      const places = valueAt(output, path) === undefined ? converted(output, other.value, []) : [path];
+      const differs = (place: Path): boolean => !isDeepStrictEqual(valueAt(other.value, place), valueAt(output, place));
+      if (places.some((place) => valueAt(other.value, place) !== undefined && differs(place))) return true;
+    }
+    return false;
   }
 
   /** Returns issues for readings that the schema accepts, although they are not what was meant. */
