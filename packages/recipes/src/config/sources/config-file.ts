@@ -2,12 +2,12 @@ import type { Document } from 'yaml';
 import { invalidArgument } from '../../core/errors.ts';
 import { contentOf, onlyDocument, parseJsonFile, parseYamlFile } from '../../core/files/data-file.ts';
 import { repeatedNames } from '../../core/files/json-fault.ts';
-import { readText } from '../../core/files/text-file.ts';
+import { faultAt, readText } from '../../core/files/text-file.ts';
 import { type Fragment, isPlain, type Setting } from '../values/setting.ts';
 import { typedJson, typedScalar, valueFields } from '../values/typed-text.ts';
 import { expand, type Variables } from './expand.ts';
 
-type Parsed = { readonly content: unknown } & Pick<Setting, 'flaws' | 'fragments'>;
+type Parsed = { readonly content: unknown } & Pick<Setting, 'fragments'>;
 
 /**
  * Reads a JSON or YAML file in any encoding that editors save. Errors name the file, the line and the cause, and never quote the
@@ -35,8 +35,9 @@ export async function parseConfigFile(path: string, text: string, variables?: Va
 
 async function fromJson(text: string, path: string): Promise<Parsed> {
   const content = await parseJsonFile({ path, text }, typedJson);
-  const flaws = (await repeatedNames(text)).map((at) => `line ${lineAt(text, at)}: a name occurs twice, and only its last value counts`);
-  return { content, flaws };
+  const [repeated] = await repeatedNames(text);
+  if (repeated !== undefined) throw faultAt(path, text, repeated, 'a name occurs twice: remove one of them');
+  return { content };
 }
 
 async function fromYaml(text: string, path: string): Promise<Parsed> {

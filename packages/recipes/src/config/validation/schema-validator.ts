@@ -1,4 +1,5 @@
 import { ConclaveError, type StandardSchemaV1 } from '@conclave/sdk';
+import { invalidArgument } from '../../core/errors.ts';
 import { withDigits } from '../../core/json-text.ts';
 import { textOf } from '../storage/layout.ts';
 import { declarationsIn, secretPartsOf } from '../storage/secrets.ts';
@@ -138,10 +139,12 @@ export class SchemaValidator<T> {
         return { issues: reading.issues.map((issue) => this.#withoutFragments(this.#explain(issue, settings, secrets), false)) };
       }
       if (reading.blanks.length > 0) return { issues: reading.blanks.map((one) => blankIssue(one, settings)) };
+      const dropped = await this.#unknownIn(settings, reading.value);
+      const misspelt = dropped.filter((issue) => issue.isMisspelt);
+      if (misspelt.length > 0) return { issues: misspelt.map((issue) => this.#withoutFragments(issue, true)) };
       const unknown = [
         ...this.#unknownOptions,
-        ...below.flatMap((setting) => (setting.flaws ?? []).map((reason) => ({ path: [], reason, setting }))),
-        ...(await this.#unknownIn(settings, reading.value)).map((issue) => this.#withoutFragments(issue, true)),
+        ...dropped.map((issue) => this.#withoutFragments(issue, true)),
         ...reading.replaced.map((path) =>
           this.#withoutFragments({ path, reason: replaced, setting: winningSetting(settings, path) }, false),
         ),
@@ -162,31 +165,31 @@ export class SchemaValidator<T> {
     }
   };
 
-  /** Checks the paths that have no value yet, by offering the schema a value for each. */
+  /** Checks the paths that the options name. @throws ConclaveError `invalid-argument` if a variable or a secret file has no effect */
   async #checkOptions(): Promise<void> {
-    const { below, variables, secret } = this.#init;
+    const { variables, mounted, secret } = this.#init;
     const named = [
       ...secret.map((path) => ({ path, setting: undefined })),
-      ...variables.filter(({ value }) => value === undefined).map((setting) => ({ path: setting.path, setting })),
+      ...[...mounted, ...variables].map((setting) => ({ path: setting.path, setting })),
     ];
-    if (named.length === 0) return;
-    const offers = named.map(({ path }) => ({ path, value: '' }));
-    for (const unknown of await this.#unknownPaths.in(merged([...offers, ...below, ...this.mounted, ...variables]))) {
-      const { meant, path: start } = unknown;
-      // The name may belong to another alternative of a union.
-      if (meant === undefined && start.length > 1 && !this.#unknownPaths.knowsAlternatives) continue;
-      for (const { path, setting } of named.filter((one) => one.path.length >= start.length && areRelated(one.path, start))) {
-        this.#unknownOptions.push({
-          path,
-          reason: `${setting === undefined ? 'the option secret names it, but ' : ''}${reasonOf(unknown)}`,
-          setting,
-        });
-        if (setting === undefined && meant !== undefined) this.#declared.push(path.with(start.length - 1, meant));
-      }
+    const found = await this.#unknownPaths.among(
+      named.map(({ path }) => path),
+      this.localSettings,
+    );
+    const refused: RefusedSetting[] = [];
+    for (const [at, { path, setting }] of named.entries()) {
+      const unknown = found[at];
+      if (unknown === undefined || (!unknown.isCertain && unknown.meant === undefined)) continue;
+      const reason = `${setting === undefined ? 'the option secret names it, but ' : ''}${reasonOf(unknown)}`;
+      if (setting !== undefined && unknown.isCertain) refused.push({ path, reason, setting });
+      // Each validation finds the unknown paths that have a value.
+      else if (setting?.value === undefined) this.#unknownOptions.push({ path, reason, setting });
+      if (setting === undefined && unknown.meant !== undefined) this.#declared.push(path.with(unknown.path.length - 1, unknown.meant));
     }
+    if (refused.length > 0) throw invalidArgument(`correct the paths in the options env and secretFiles: ${sentenceOf(refused)}`);
   }
 
-  async #unknownIn(settings: readonly Setting[], output: T): Promise<readonly RefusedSetting[]> {
+  async #unknownIn(settings: readonly Setting[], output: T): Promise<readonly (RefusedSetting & { readonly isMisspelt?: boolean })[]> {
     // These two layers also hold the settings of other services.
     const own = settings.filter(({ layer }) => layer !== 'shared' && layer !== 'environment');
     if (own.every(({ path, value }) => keepsAll(value, valueAt(output, path)))) return [];
@@ -202,7 +205,8 @@ export class SchemaValidator<T> {
               reason: 'the secret value has a name that the schema does not have: in YAML, put a text that contains a comma in quotes',
               setting,
             };
-          return { path: setting.path.length > unknown.path.length ? setting.path : unknown.path, reason: reasonOf(unknown), setting };
+          const path = setting.path.length > unknown.path.length ? setting.path : unknown.path;
+          return { path, reason: reasonOf(unknown), setting, isMisspelt: setting.layer === 'file' && isMisspelt(unknown, settings) };
         }),
     );
   }
@@ -279,6 +283,13 @@ export function refusal(summary: string, { issues }: Refused): ConclaveError<'in
 function secretIn({ path, value }: Setting, secret: readonly string[]): unknown {
   if (!areRelated(path, secret)) return undefined;
   return path.length >= secret.length ? value : valueAt(value, secret.slice(path.length));
+}
+
+/** Returns whether a name differs only in case, `_` or `-` from one that no layer sets. */
+function isMisspelt({ path, meant }: UnknownPath, settings: readonly Setting[]): boolean {
+  const lettersOf = (name = ''): string => name.toLowerCase().replaceAll(/[-_]/g, '');
+  if (meant === undefined || lettersOf(meant) !== lettersOf(path.at(-1))) return false;
+  return !settings.some((setting) => hasPath(setting, path.with(-1, meant)));
 }
 
 function reasonOf({ path, meant }: UnknownPath): string {

@@ -182,15 +182,59 @@ describe('a path that the schema does not have', () => {
     expect(warnings.codes()).toEqual(['CONCLAVE_UNKNOWN_SETTING']);
   });
 
-  test('is reported in a file, and in env whether the variable is set or not', async () => {
-    vi.stubEnv('SET', '500');
+  test('is reported in a file, and within the value of a variable', async () => {
+    vi.stubEnv('SET', '{"timeOut": 500}');
     const file = fileWith('dotted.yaml', 'http.timeoutMs: 500\n');
-    await using settings = await config(store, 'cart', { schema, file, env: { SET: 'http.timeOut', UNSET: 'db.hots', RIGHT: 'db.host' } });
+    await using settings = await config(store, 'cart', { schema, file, env: { SET: 'http', UNSET: 'db.host' } });
     expect(settings.state.issues.map(({ key, reason }) => [key, reason])).toEqual([
-      ['UNSET', expect.stringContaining('no name "hots"')],
       [file, expect.stringContaining('a dot in a name does not nest')],
       ['SET', expect.stringContaining('did you mean "timeoutMs"')],
     ]);
+  });
+
+  describe.each<[string, (given: z.ZodType) => StandardSchemaV1]>([
+    ['with a JSON Schema', (given) => given],
+    ['without one', (given) => ({ '~standard': { version: 1, vendor: 'test', validate: given['~standard'].validate } })],
+  ])('%s', (_, wrap) => {
+    test.each(['db.hots', 'db.server', 'database.host'])('%s refuses the start in env, set or not, and in secretFiles', async (path) => {
+      vi.stubEnv('SET', 'hunter2');
+      const base = { schema: wrap(schema), defaults: { db: { host: 'localhost', password: 'development' } } };
+      for (const options of [{ env: { SET: path } }, { env: { UNSET: path } }, { secretFiles: { [path]: fileWith('db', 'hunter2') } }])
+        await expect(config(store, 'cart', { ...base, ...options })).rejects.toMatchObject({
+          code: 'invalid-argument',
+          message: expect.stringMatching(new RegExp(`^(?!.*hunter2).*${path} .*the schema has no name`)),
+        });
+    });
+
+    test.each([{}, { storage: { kind: 'disk' } }])('env may name a path of another alternative or a record (%j)', async (defaults) => {
+      vi.stubEnv('SET', 'a');
+      const s3 = z.object({ kind: z.literal('s3'), kindOfKey: z.string() }).meta({ id: 'S3' });
+      const storage = z.discriminatedUnion('kind', [z.object({ kind: z.literal('disk'), path: z.string().optional() }), s3]);
+      const open = z.object({ storage, labels: z.record(z.string(), z.string()).optional(), extra: z.unknown().optional() });
+      await store.put(`${own}/storage.kind`, 'disk');
+      const env = { SET: 'storage.kindOfKey', A: 'labels.a', B: 'extra.b.c' };
+      await using settings = await config(store, 'cart', { schema: wrap(open), defaults, env });
+      expect(settings.value).toEqual({ storage: { kind: 'disk' } });
+    });
+
+    test.each(['http: {timeoutMS: 5}', 'http: {timeout_ms: 5}', 'hosts: [{name: a}]\nHTTP: {timeoutMs: 5}'])(
+      'the file %j refuses the start, unless a layer sets the name that it resembles',
+      async (text) => {
+        const options = { schema: wrap(schema), file: fileWith('cased.yaml', text) };
+        await expect(config(store, 'cart', options)).rejects.toMatchObject({
+          code: 'invalid-value',
+          message: expect.stringMatching(/cased\.yaml\): the schema has no name .*did you mean/),
+        });
+        await store.put(`${own}/http.timeoutMs`, '7');
+        await using settings = await config(store, 'cart', options);
+        expect(settings.state.issues).toMatchObject([{ code: 'unknown-setting', layer: 'file' }]);
+      },
+    );
+  });
+
+  test('only warns of other similar names in a file', async () => {
+    await using settings = await config(store, 'cart', { schema, file: fileWith('similar.yaml', 'http: {timeout: 5}') });
+    expect(issuesOf(settings)).toEqual([['file', 'http.timeout']]);
   });
 
   test('is reported in secret, and the value that was probably meant stays hidden', async () => {
@@ -284,9 +328,10 @@ test.each(['abc,hunter2', 'abc, hunter2', 'abc,hunter2: x', 'abc,[hunter2]', ',h
   },
 );
 
-test('a name that occurs twice in a JSON file is reported, and its last value counts', async () => {
-  const file = fileWith('twice.json', '{"a": 1, "b": [{"a": "{"}, {"a": "a"}],\n"\\u0061": 2}');
-  await using settings = await config(store, 'cart', { schema: z.object({ a: z.number(), b: z.any() }), file });
-  expect(settings.value.a).toBe(2);
-  expect(settings.state.issues).toMatchObject([{ key: file, reason: 'line 2: a name occurs twice, and only its last value counts' }]);
+test('a name that occurs twice in one object of a JSON file refuses the start', async () => {
+  const start = '{"a": 1, "//": 1, "//": 2, "b": [{"a": "{"}, {"a": "a"}]';
+  const open = (text: string) => config(store, 'cart', { schema: z.looseObject({}), file: fileWith('twice.json', text) });
+  await expect(open(`${start},\n"\\u0061": 2}`)).rejects.toThrow(/twice\.json, line 2: a name occurs twice: remove one of them$/);
+  await using settings = await open(`${start}}`);
+  expect(settings.value['a']).toBe(1);
 });

@@ -1,8 +1,8 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { StandardSchemaV1 } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
-import { areRelated, isPlain, merged, valueAt } from '../values/setting.ts';
-import { jsonSchemaOf } from './json-schema.ts';
+import { areRelated, isPlain, merged, type Setting, valueAt } from '../values/setting.ts';
+import { declares, type JsonSchema, jsonSchemaOf, unknownName } from './json-schema.ts';
 import type { Validate } from './type-resolver.ts';
 
 /** Maximum number of names that are tried with another value. */
@@ -13,16 +13,8 @@ export interface UnknownPath {
   readonly path: readonly string[];
   /** Similar name that the schema has in the same place. */
   readonly meant: string | undefined;
-}
-
-/** Fields of a JSON Schema that lead to names. */
-interface Description {
-  readonly properties?: Readonly<Record<string, Description>>;
-  readonly additionalProperties?: Description;
-  readonly items?: Description;
-  readonly anyOf?: readonly Description[];
-  readonly oneOf?: readonly Description[];
-  readonly allOf?: readonly Description[];
+  /** False if the name may belong to another alternative of a union. */
+  readonly isCertain: boolean;
 }
 
 /**
@@ -32,17 +24,28 @@ interface Description {
 export class UnknownPaths {
   readonly #schema: StandardSchemaV1;
   readonly #validate: Validate<unknown>;
-  /** Null if the schema cannot describe itself. */
-  #description: Description | null | undefined;
+  /** Empty if the schema cannot describe itself. */
+  #description: JsonSchema | undefined;
 
   constructor(schema: StandardSchemaV1, validate: Validate<unknown>) {
     this.#schema = schema;
     this.#validate = validate;
   }
 
-  /** Whether the names of all alternatives of a union are known, and not only those of the alternative in use. */
-  get knowsAlternatives(): boolean {
-    return this.#described() !== null;
+  /** Returns for each path its first unknown name, if it has one. The paths need no value, because the schema is offered one. */
+  async among(paths: readonly (readonly string[])[], settings: readonly Setting[]): Promise<readonly (UnknownPath | undefined)[]> {
+    if (paths.length === 0) return [];
+    const offers = paths.map((path) => ({ path, value: '' }));
+    const dropped = await this.in(merged([...offers, ...settings]));
+    // Without valid values, a union asks for the names of all its alternatives, or only for the one name that tells them apart.
+    const alone = dropped.length === 0 ? [] : await this.in(merged(offers));
+    return paths.map((path) => {
+      const described = unknownName([this.#described()], path);
+      if (described !== undefined) return { path: path.slice(0, described.at + 1), meant: described.meant, isCertain: true };
+      const isStart = (one: UnknownPath): boolean => one.path.length <= path.length && areRelated(one.path, path);
+      const found = dropped.find(isStart);
+      return found && { ...found, isCertain: alone.find(isStart)?.isCertain ?? false };
+    });
   }
 
   async in(input: unknown): Promise<readonly UnknownPath[]> {
@@ -60,13 +63,13 @@ export class UnknownPaths {
       const known = [...all].filter((name) => name !== 'then' && !(name in Object.prototype));
       for (const [name, inner] of Object.entries(part)) {
         const path = [...above, name];
-        const isDropped = valueAt(output, path) === undefined && !describes(this.#described(), path);
+        const isDropped = valueAt(output, path) === undefined && !declares(this.#described(), path);
         if (Array.isArray(part) || all.has(name)) {
           if (isDropped && isPlain(valueAt(output, above))) copied.push(path);
           search(inner, path);
         } else if (isDropped && known.length > 0) {
           // A schema that asks for no name at all takes the object as it is.
-          unknown.push({ path, meant: nearest(name, known) });
+          unknown.push({ path, meant: nearest(name, known), isCertain: known.length > 1 });
         }
       }
     };
@@ -81,13 +84,14 @@ export class UnknownPaths {
         ]),
       );
       if (trial.issues !== undefined || !isDeepStrictEqual(trial.value, output)) continue;
-      unknown.push({ path, meant: nearest(path.at(-1) ?? '', Object.keys(valueAt(output, path.slice(0, -1)) as object)) });
+      const meant = nearest(path.at(-1) ?? '', Object.keys(valueAt(output, path.slice(0, -1)) as object));
+      unknown.push({ path, meant, isCertain: false });
     }
     return unknown;
   }
 
-  #described(): Description | null {
-    if (this.#description === undefined) this.#description = (jsonSchemaOf(this.#schema) as Description | undefined) ?? null;
+  #described(): JsonSchema {
+    this.#description ??= jsonSchemaOf(this.#schema) ?? {};
     return this.#description;
   }
 }
@@ -115,13 +119,4 @@ function recording(value: unknown, asked: Map<unknown, Set<string>>): unknown {
       return Reflect.has(target, name);
     },
   });
-}
-
-function describes(description: Description | null | undefined, path: readonly string[]): boolean {
-  if (typeof description !== 'object' || description === null) return false;
-  const [name, ...rest] = path;
-  if (name === undefined) return true;
-  const { properties = {}, additionalProperties, items, anyOf = [], oneOf = [], allOf = [] } = description;
-  const inner = Object.hasOwn(properties, name) ? properties[name] : (items ?? additionalProperties);
-  return describes(inner, rest) || [...anyOf, ...oneOf, ...allOf].some((alternative) => describes(alternative, path));
 }

@@ -33,8 +33,6 @@ export interface Setting extends ConfigOrigin {
   readonly typed?: unknown;
   /** Reason why the value cannot be parsed. */
   readonly fault?: string;
-  /** Flaws of a file that do not keep it from being read. */
-  readonly flaws?: readonly string[];
   /** Names in a file that may be parts of values. No message quotes them. */
   readonly fragments?: readonly Fragment[];
   /** Paths of the values in a file that refer to variables. */

@@ -41,8 +41,6 @@ async function parseWithinLimits(file: SettingsFile): Promise<Setting> {
   const text = unified(file.text);
   await assertWithinLimits(name, text);
   const setting = await parseConfigFile(name, text);
-  const [flaw] = setting.flaws ?? [];
-  if (flaw !== undefined) throw invalidArgument(`${name}, ${flaw}: remove one of them`);
   const fragment = setting.fragments?.find(({ hasValue }) => !hasValue);
   if (fragment !== undefined) throw invalidArgument(`${name}, ${fragment.reason}`);
   // Aliases add levels that the text does not show.
