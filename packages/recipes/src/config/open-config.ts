@@ -45,15 +45,15 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   /** Path of a JSON or YAML 1.2 file in UTF-8 or UTF-16, which is read once. Default: none. */
   readonly file?: string | undefined;
   /**
-   * Replaces `${NAME}` and `${NAME:-default}` in the values of `file` by environment variables. `$${` stands for `${`. Default:
-   * `config` rejects a file with such a reference, and `false` keeps it as text. `${NAME-default}` works too. `config` rejects if a variable
-   * without a default is not set.
+   * Replaces references in the values of `file` and `envFile` by environment variables: `${NAME}`, also with Compose's operators `:-`,
+   * `-`, `:?`, `?`, `:+` and `+`, and a whole value `$NAME` in capitals. `$${` stands for `${`. `config` rejects if a variable without a
+   * default is not set, and for a whole value `$(…)`. Default: `config` rejects for all of these, and `false` keeps them as text.
    */
   readonly expand?: boolean | undefined;
   /**
    * Path of a `.env` file, or several, with variables for `env` and `expand`. Those of the process override them, and later files
-   * override earlier ones. A missing file is skipped. `process.env` is not modified. The format is that of dotenv, and references in
-   * it are not expanded: `config` rejects if a variable that it uses has one outside of single quotes, or a `#` outside of quotes.
+   * override earlier ones. A missing file is skipped. `process.env` is not modified. The format is that of dotenv. With `expand`, a
+   * value outside of single quotes may refer to other lines. `config` rejects if a variable that it uses has a `#` outside of quotes.
    * Default: none.
    */
   readonly envFile?: string | readonly string[] | undefined;

@@ -8,7 +8,7 @@ async function read(...texts: readonly string[]) {
   using dir = new ScratchDir('env');
   const paths = texts.map((_, at) => join(dir.path, `${at}.env`));
   for (const [at, path] of paths.entries()) writeFileSync(path, texts[at] ?? '');
-  return await readVariables(paths);
+  return await readVariables(paths, undefined);
 }
 
 test('refuses a value that a # cuts, and never quotes the value', async () => {
@@ -19,8 +19,8 @@ test('refuses a value that a # cuts, and never quotes the value', async () => {
 });
 
 test('refuses references and escaped quotes, except within single quotes', async () => {
-  const variable = await read(`A="\${NAME}"\nB="{\\"a\\":1}"\nC='\${NAME}'\nD=pa$$word\nE="one\n\${NAME}"\n`);
-  for (const name of ['A', 'B', 'E']) expect(() => variable(name)).toThrow('in single quotes');
+  const variable = await read(`A="\${NAME}"\nB="{\\"a\\":1}"\nC='\${NAME}'\nD=pa$$word\nE="one\n\${NAME}"\nF=\\\${name}\n`);
+  for (const name of ['A', 'B', 'E', 'F']) expect(() => variable(name)).toThrow('in single quotes');
   expect(['C', 'D'].map(variable)).toEqual([`\${NAME}`, 'pa$$word']);
 });
 

@@ -1,6 +1,20 @@
 import { invalidArgument } from '../../core/errors.ts';
 import { faultAt, readText } from '../../core/files/text-file.ts';
-import type { Variables } from './expand.ts';
+import { expandAdvice, refers, replaced, type Variables } from './expand.ts';
+
+/** Last line of a file that sets a variable, or is meant to. */
+interface Line {
+  readonly number: number;
+  /** Set if the value is in single quotes or backticks, where nothing is a reference. */
+  readonly isLiteral?: boolean;
+  readonly fault?: string | undefined;
+}
+
+interface Definition extends Partial<Line> {
+  readonly path: string;
+  readonly name: string;
+  readonly value: string;
+}
 
 /**
  * Returns the variables of the process, and those of `.env` files that the process does not have. Later files override earlier
@@ -8,33 +22,45 @@ import type { Variables } from './expand.ts';
  *
  * Reading a variable throws if its file has a value that was probably meant otherwise. Those that nobody reads may belong to other tools.
  */
-export async function readVariables(paths: readonly string[]): Promise<Variables> {
-  const fromFiles = new Map<string, { readonly value?: string; readonly fault?: string }>();
+export async function readVariables(paths: readonly string[], expand: boolean | undefined): Promise<Variables> {
+  const definitions: Definition[] = [];
   for (const path of paths) {
     const text = await readText(path, '');
     if (text === '') continue;
     // Node's own parser ends a quoted text at an escaped quote.
     const { parse } = await import('dotenv');
-    const faults = doubtfulValues(text, parse);
-    for (const [name, value] of Object.entries(parse(text))) {
+    const values = new Map(Object.entries(parse(text)));
+    const lines = linesIn(text, parse);
+    for (const name of new Set([...values.keys(), ...lines.keys()])) {
+      const value = values.get(name) ?? '';
       assertClosed({ path, text, name, value });
-      fromFiles.set(name, { value });
+      definitions.push({ path, name, value, ...lines.get(name) });
     }
-    for (const [name, fault] of faults) fromFiles.set(name, { fault: `${path}, ${fault}` });
   }
-  return (name) => {
+  const isSet = (name: string): boolean => Object.hasOwn(process.env, name) || definitions.some((one) => one.name === name);
+  /** @param referring - definitions that have led here. They are skipped, so `A=${A}` refers to an earlier file */
+  const read = (name: string, referring: readonly Definition[]): string | undefined => {
     if (Object.hasOwn(process.env, name)) return process.env[name];
-    const { value, fault } = fromFiles.get(name) ?? {};
-    if (fault !== undefined) throw invalidArgument(fault);
-    return value;
+    const definition = definitions.findLast((one) => one.name === name && !referring.includes(one));
+    if (definition === undefined) return undefined;
+    const { path, number, value, isLiteral, fault } = definition;
+    const refuse = (cause: string): never => {
+      throw invalidArgument(`${path}${number === undefined ? '' : `, line ${number}`}: ${cause}`);
+    };
+    if (fault !== undefined) refuse(fault);
+    if (isLiteral === true || expand === false) return value;
+    const variables: Variables = (other) => read(other, [...referring, definition]);
+    if (expand === true) return replaced(value, variables, (cause) => refuse(`${name} ${cause}`));
+    return refers(value, isSet) ? refuse(`${name} refers to variables: ${expandAdvice}, or put it in single quotes`) : value;
   };
+  return (name) => read(name, []);
 }
 
-/** Returns, by variable, where the parser skips its line, cuts its value at a #, or keeps references and escaped quotes. */
-function doubtfulValues(text: string, parse: (text: string) => Record<string, string>): ReadonlyMap<string, string> {
+/** Returns the line of each variable. It has a fault if the parser skips it, cuts its value at a #, or keeps an escape. */
+function linesIn(text: string, parse: (text: string) => Record<string, string>): ReadonlyMap<string, Line> {
   const lines = text.split(/\r\n?|\n/);
   const all = parse(text);
-  const faults = new Map<string, string>();
+  const found = new Map<string, Line>();
   for (let at = 0; at < lines.length; at++) {
     const line = lines[at] ?? '';
     const number = at + 1;
@@ -45,7 +71,7 @@ function doubtfulValues(text: string, parse: (text: string) => Record<string, st
       // Null characters come from a line that PowerShell has appended.
       const meant = /^\s*(?:set\s+|export\s+|\$env:)?([a-z_]\w*)/i.exec(line.replaceAll('\0', ''))?.[1];
       if (meant !== undefined && !Object.hasOwn(all, meant))
-        faults.set(meant, `line ${number}: this does not set ${meant}: write ${meant}=value in UTF-8, or begin a comment with #`);
+        found.set(meant, { number, fault: `this does not set ${meant}: write ${meant}=value in UTF-8, or begin a comment with #` });
       continue;
     }
     const quote = /^[^=:]*[=:]\s*(["'`])/.exec(line)?.[1];
@@ -54,17 +80,15 @@ function doubtfulValues(text: string, parse: (text: string) => Record<string, st
     while (quote !== undefined && end < lines.length && !lines[end]?.replaceAll(`\\${quote}`, '').includes(quote)) end++;
     const value = quote === undefined ? first : (parse(lines.slice(at, end + 1).join('\n'))[name] ?? '');
     if (value !== first) at = end;
-    const hasReference = (quote ?? '"') === '"' && /\$\{[A-Za-z_]\w*(?::?-[^}]*)?\}/.test(value);
-    faults.delete(name);
+    const isLiteral = (quote ?? '"') !== '"';
+    let fault: string | undefined;
     if (quote === undefined && /^[^#]*[^\s#]#/.test(line))
-      faults.set(name, `line ${number}: a # ends the value of ${name}: put the value in single quotes, or write a space before a comment`);
-    else if (hasReference || (quote === '"' && value.includes('\\"')))
-      faults.set(
-        name,
-        `line ${number}: \${NAME} and \\" are not replaced in ${name}: write the value itself, or keep the text, in single quotes`,
-      );
+      fault = `a # ends the value of ${name}: put the value in single quotes, or write a space before a comment`;
+    else if ((quote === '"' && value.includes('\\"')) || (!isLiteral && value.includes('\\${')))
+      fault = `\\" and \\\${ are no escapes in ${name}: write the value itself, in single quotes`;
+    found.set(name, { number, isLiteral, fault });
   }
-  return faults;
+  return found;
 }
 
 /** Rejects a value whose opening quote the parser has taken as a part of it. */

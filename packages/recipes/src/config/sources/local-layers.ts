@@ -5,7 +5,7 @@ import type { Setting } from '../values/setting.ts';
 import { fromVariable, valueFields } from '../values/typed-text.ts';
 import { readConfigFile } from './config-file.ts';
 import { readVariables } from './env-file.ts';
-import { referringPaths } from './expand.ts';
+import { expandAdvice, referringPaths } from './expand.ts';
 import { readSecretFile } from './secret-files.ts';
 
 /** Options of `config` that name the layers outside of the store. */
@@ -24,13 +24,10 @@ export async function localLayers(options: LocalSources): Promise<Pick<SchemaVal
   const { fixed, file, expand, env = {}, envFile = [], secretFiles = {} } = options;
   const defaults = wholeLayer(options.defaults);
   if (fixed !== undefined) return { below: [...defaults, ...wholeLayer(fixed)], mounted: [], variables: [] };
-  const variables = await readVariables([envFile].flat());
+  const variables = await readVariables([envFile].flat(), expand);
   const fromFile = file === undefined ? undefined : await readConfigFile(file, expand === true ? variables : undefined);
   const referring = expand === undefined ? referringPaths(fromFile?.value, variables).slice(0, 10) : [];
-  if (referring.length > 0)
-    throw invalidArgument(
-      `${file} refers to variables in ${referring.join(', ')}: pass expand: true to replace them, or expand: false to keep the text`,
-    );
+  if (referring.length > 0) throw invalidArgument(`${file} refers to variables in ${referring.join(', ')}: ${expandAdvice}`);
   const files = Object.entries(secretFiles).flatMap(([path, key]) => (key === undefined ? [] : [{ path: namesOf(path), key }]));
   return {
     below: fromFile === undefined ? defaults : [...defaults, fromFile],

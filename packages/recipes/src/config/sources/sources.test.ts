@@ -8,7 +8,7 @@ import { type Client, connect, prefix } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
 import { cluster } from '@conclave/testing';
 import { captureWarnings, eventually, systemHas } from '@conclave/testkit';
-import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest';
 import { z } from 'zod';
 
 let dir: string;
@@ -86,11 +86,58 @@ describe('a reference to a variable', () => {
       /db\.host needs the variable CART_A: set it.*db\.user needs the variable CART_B[^;]*$/,
     ],
     ['a: hunter2${\n', /^(?!.*hunter2).*a has an invalid reference/],
-    ['a: ${CART_A:-${CART_B:-c}}\n', /a has an invalid reference/],
+    ['a: ${CART_A:-${CART_B:-c}\n', /a has an invalid reference/],
     ['a: ${toString}\n', /needs the variable toString/],
     ['a: [${CART_A}]\n', /line 1: .*put a reference to a variable in quotes/],
   ])('in %j stops the start with its cause', async (text, cause) => {
     await expect(load({ file: saved('a.yaml', text), expand: true })).rejects.toMatchObject(failure(cause));
+  });
+});
+
+describe.each<[string, (text: string) => Partial<ConfigOptions>]>([
+  ['a file', (text) => ({ file: saved('a.json', JSON.stringify({ a: text })) })],
+  ['a .env file', (text) => ({ envFile: saved('.env', `CART_A=${text}\nCART_UNUSED=$(date)\n`), env: { CART_A: 'a' } })],
+])('the syntax of references in %s', (_, having) => {
+  beforeEach(() => {
+    vi.stubEnv('CART_SET', 'set');
+    vi.stubEnv('CART_EMPTY', '');
+  });
+
+  test.each([
+    ['$CART_SET', 'set'],
+    ['<${CART_SET}>', '<set>'],
+    ['${CART_SET:?is required}', 'set'],
+    ['<${CART_EMPTY?is required}>', '<>'],
+    ['<${CART_SET:+a}${CART_EMPTY:+b}${CART_EMPTY+c}${CART_UNSET+d}>', '<ac>'],
+    ['${CART_UNSET:-<${CART_EMPTY:-${CART_SET}}>}!', '<set>!'],
+    ['${CART_SET:-${CART_UNSET}}', 'set'],
+  ])('%s is replaced, refused or kept, as expand says', async (text, expected) => {
+    expect(await load({ ...having(text), expand: true })).toEqual({ a: expected });
+    await expect(load(having(text))).rejects.toMatchObject(failure(/pass expand: true/));
+    expect(await load({ ...having(text), expand: false })).toEqual({ a: text });
+  });
+
+  test.each([
+    ['$(cat $(pwd)/hunter2)', /is a command/],
+    ['$HUNTER2', /is a reference to a variable that is not set/],
+    ['${CART_UNSET?hunter2}', /needs the variable CART_UNSET/],
+    ['${CART_EMPTY:?hunter2}', /needs the variable CART_EMPTY/],
+  ])('%s is refused without being quoted, unless expand is false', async (text, cause) => {
+    await expect(load({ ...having(text), expand: true })).rejects.toMatchObject(failure(cause));
+    for (const expand of [true, undefined])
+      await expect(load({ ...having(text), expand })).rejects.toMatchObject(failure(/^(?!.*hunter2)/i));
+    expect(await load({ ...having(text), expand: false })).toEqual({ a: text });
+  });
+
+  test.each(['pa$$word', 'pa$CART_SET', '$CART_SET!', '$secret', '$2b$10$ABC', 'at $(date)', '$(a) or $(b)'])(
+    '%s is text',
+    async (text) => {
+      for (const expand of [true, undefined]) expect(await load({ ...having(text), expand })).toEqual({ a: text });
+    },
+  );
+
+  test('a template in lower case is text without expand', async () => {
+    expect(await load(having('Hello ${cartUser}'))).toEqual({ a: 'Hello ${cartUser}' });
   });
 });
 
@@ -113,6 +160,18 @@ describe('a .env file', () => {
   test('overrides earlier ones, may be missing, and serves references', async () => {
     const envFile = [saved('.env', 'CART_A=1\nCART_B=1'), join(dir, 'missing'), saved('.env.local', 'CART_B=2')];
     expect(await load({ envFile, expand: true, file: saved('a.yaml', 'a: ${CART_A}-${CART_B}') })).toEqual({ a: '1-2' });
+  });
+
+  test('refers to its other lines, to earlier files and to the process, except within single quotes', async () => {
+    vi.stubEnv('CART_HOST', '${real}');
+    const lines = 'CART_A="pg://${CART_USER}@${CART_HOST}"\nCART_USER=${CART_USER:-ada}\nCART_HOST=file\nCART_B=${CART_B}2\n';
+    const envFile = [saved('.env', 'CART_B=1'), saved('.env.local', `${lines}CART_C='$CART_USER'\nCART_D=\${CART_C}`)];
+    expect(await load({ env, envFile, expand: true })).toEqual({ a: 'pg://ada@${real}', b: '12', c: '$CART_USER', d: '$CART_USER' });
+  });
+
+  test('is refused if its references form a circle', async () => {
+    const envFile = saved('.env', 'CART_A=${CART_B}\nCART_B=${CART_A}');
+    await expect(load({ env, envFile, expand: true })).rejects.toMatchObject(failure(/line 2: CART_B needs the variable CART_A/));
   });
 
   test('skips the lines that set nothing, as dotenv does', async () => {

@@ -170,7 +170,7 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
   await refuseAny(
     file,
     written.filter(({ path }) => referring.has(textOf(path))),
-    'refers to a variable, which an import does not expand: write the value, or let the service read the variable. To store the text, pass the option force',
+    'refers to a variable or a command, which an import does not expand: write the value, or let the service read the variable. To store the text, pass the option force',
   );
   const start = prefixBelow(place.layer, place.names);
   const writes = writesOf(differences, { start, settings, after });
