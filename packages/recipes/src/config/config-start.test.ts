@@ -61,6 +61,7 @@ describe('a service with cached settings', () => {
     writeFileSync(damaged, '{"of":');
     await using one = await config(client, 'cart', { schema, defaults, cache: damaged });
     await using other = await config(client, 'till', { schema, defaults, cache });
+    await other.close();
     await using newer = await config(client, 'cart', { schema: schema.extend({ limit: z.number().max(15) }), defaults, cache });
     expect([one.value.limit, other.value.limit, newer.value.limit]).toEqual([10, 10, 10]);
     await one.close();

@@ -3,6 +3,7 @@ import { type LiveValue, withCaller } from '@conclave/sdk/internal';
 import { assertClient, assertName, type StartOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
+import { claimCache } from '../core/files/cache-claims.ts';
 import { LastGood } from '../core/files/last-good.ts';
 import { etcdStore, type KeyStore, memoryStore } from '../core/key-store.ts';
 import { Lifetime } from '../core/lifetime.ts';
@@ -161,7 +162,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   given: ConfigOptions<Schema>,
 ): Promise<Config<SchemaOutput<Schema>, SchemaInput<Schema>>> {
   const options = checkOptions(given);
-  const { schema, fixed, environment = 'default', instance, timeoutMs, signal, lazy } = options;
+  const { schema, fixed, environment = 'default', instance, timeoutMs, signal, lazy, cache } = options;
   if (client === undefined && fixed === undefined)
     throw invalidArgument('config needs the client returned by connect, or the option fixed');
   if (client !== undefined && client !== null) assertClient(client);
@@ -198,6 +199,10 @@ async function openConfig<Schema extends StandardSchemaV1>(
     fixed === undefined ? storeParts({ client: namespace, names, active, validator, close }, options) : {};
   try {
     if (follower === undefined) active.setSynced(true);
+    else if (cache !== undefined) {
+      const subject = `the settings of ${service} in ${environment}`;
+      claimCache(cache, { client: namespace, subject, home: layout.prefixOf('service'), signal: lifetime.signal });
+    }
     const refused = follower === undefined ? await active.restore(new Map()) : undefined;
     await follower?.open({ timeoutMs, signal, lazy });
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);

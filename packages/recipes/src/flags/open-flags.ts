@@ -3,6 +3,7 @@ import { LiveValue, withCaller } from '@conclave/sdk/internal';
 import { assertClient, type StartOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
+import { claimCache } from '../core/files/cache-claims.ts';
 import { LastGood, parseKeys, writeKeys } from '../core/files/last-good.ts';
 import { isObject } from '../core/json-text.ts';
 import { etcdStore, memoryStore, type StoredKey } from '../core/key-store.ts';
@@ -156,6 +157,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
     close,
   });
   try {
+    if (lastGood !== undefined) claimCache(lastGood.path, { client: namespace, subject, home: layout.home, signal: resilientView.signal });
     const cached = await lastGood?.read(subject, (text) => useKeys(parseKeys(layout.home, text)));
     if (fixed === undefined) await resilientView.open({ timeoutMs, signal, lazy, cache: cached && lastGood });
     for (const [name, flag] of Object.entries(fixed ?? {})) await opened.set(name, isDefinition(flag) ? flag : always(flag));

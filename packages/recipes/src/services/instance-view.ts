@@ -1,5 +1,6 @@
 import { ConclaveError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
 import { describeError, sleep } from '@conclave/sdk/internal';
+import { claimCache } from '../core/files/cache-claims.ts';
 import { parseJson } from '../core/json-text.ts';
 import { ResilientView, type ResilientViewStart } from '../core/resilient-view.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
@@ -118,6 +119,9 @@ export class InstanceView {
 
   /** Resolves once the store has answered. Waits for a limited time with a last good state, and not at all with `lazy`. */
   async open({ timeoutMs, lazy, signal }: ResilientViewStart): Promise<void> {
+    const { client, service, cache } = this.#init;
+    const user = { client, subject: `the instances of ${service}`, home: this.#instances, signal: this.#resilientView.signal };
+    if (cache !== undefined) claimCache(cache, user);
     await this.#restore();
     await this.#resilientView.open({ timeoutMs, lazy, signal, cache: this.#present.size > 0 ? this.#cache?.file : undefined });
   }
