@@ -275,12 +275,14 @@ export function textOf(names: readonly string[]): string {
 
 function toSetting(layer: StoredLayer, text: string, { key, value, revision, isExact }: StoredKey): Setting {
   const origin = { layer, key, revision, by: undefined };
+  const path = pathIn(text);
+  // Only the author key contains a slash.
+  if (text.includes('/') || path.includes('') || !text.isWellFormed())
+    return { ...origin, path, value: undefined, fault: 'the key does not end with a path such as http.timeoutMs', isMisnamed: true };
   try {
-    // Only the author key contains a slash.
-    if (text.includes('/')) throw invalidArgument(`${JSON.stringify(text)} is not a path`);
-    return { ...origin, path: namesOf(text), ...(isExact ? { value: JSON.parse(value) } : valueFields(fromStored(value))) };
+    return { ...origin, path, ...(isExact ? { value: JSON.parse(value) } : valueFields(fromStored(value))) };
   } catch (error) {
-    return { ...origin, path: text.split('.'), value: undefined, fault: (error as Error).message };
+    return { ...origin, path, value: undefined, fault: (error as Error).message };
   }
 }
 

@@ -128,9 +128,9 @@ export class SchemaValidator<T> {
   /** Validates the settings from the store together with the other layers. */
   async validate(stored: readonly Setting[], mounted: readonly Setting[] = this.mounted): Promise<Accepted<T> | Refused> {
     const { below, variables } = this.#init;
-    const unreadable = stored.filter(({ fault }) => fault !== undefined);
-    if (unreadable.length > 0)
-      return { issues: unreadable.map((setting) => ({ path: setting.path, reason: setting.fault ?? '', setting })) };
+    const faults = stored.flatMap((setting) => (setting.fault === undefined ? [] : { path: setting.path, reason: setting.fault, setting }));
+    const unreadable = faults.filter(({ setting }) => !setting.isMisnamed);
+    if (unreadable.length > 0) return { issues: unreadable };
     try {
       const reading = await new TypeResolver([...below, ...stored, ...mounted, ...variables], this.#validate).find();
       const { settings } = reading;
@@ -144,6 +144,7 @@ export class SchemaValidator<T> {
       if (misspelt.length > 0) return { issues: misspelt.map((issue) => this.#withoutFragments(issue, true)) };
       const unknown = [
         ...this.#unknownOptions,
+        ...faults.filter(({ setting }) => setting.isMisnamed),
         ...dropped.map((issue) => this.#withoutFragments(issue, true)),
         ...reading.replaced.map((path) =>
           this.#withoutFragments({ path, reason: replaced, setting: winningSetting(settings, path) }, false),

@@ -31,8 +31,10 @@ export interface Setting extends ConfigOrigin {
   readonly value: unknown;
   /** Same value with its other readings, as instances of `TypedText`; undefined if it was not typed by a person. */
   readonly typed?: unknown;
-  /** Reason why the value cannot be parsed. */
+  /** Reason why the key or the value cannot be parsed. */
   readonly fault?: string;
+  /** Set if the key is no path. It then sets nothing, so no schema refuses it. */
+  readonly isMisnamed?: boolean;
   /** Names in a file that may be parts of values. No message quotes them. */
   readonly fragments?: readonly Fragment[];
   /** Paths of the values in a file that refer to variables. */
