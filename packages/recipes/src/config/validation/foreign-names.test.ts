@@ -1,5 +1,6 @@
 // Tests of keys in the store that a schema has no name for.
 import { config } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
 import type { StandardSchemaV1 } from '@conclave/sdk';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { z } from 'zod';
@@ -41,4 +42,66 @@ test('a key with an escaped slash is a setting, which is refused if it is empty'
   await put({ [`${cart}/other%2Fhost`]: '' });
   expect(settings.value).toEqual({ 'other/host': 'a' });
   expect(settings.state.issues).toMatchObject([{ code: 'invalid-value' }]);
+});
+
+const disk = z.strictObject({ path: z.string().optional() });
+const nested = schema.extend({
+  db: z.strictObject({ port: z.number() }).optional(),
+  hosts: z.array(z.strictObject({ name: z.string() })).optional(),
+  rates: z.partialRecord(z.enum(['eu']), z.number()).optional(),
+  storage: z.union([disk, z.strictObject({ bucket: z.string().optional() })]).optional(),
+});
+
+/** Returns a strict schema with the name `limit`, whose issues have the fields of another library. */
+function imitating(fields: object): StandardSchemaV1 {
+  const validate = (value: unknown) => {
+    const name = Object.keys(Object(value)).find((one) => one !== 'limit');
+    return name === undefined ? { value } : { issues: [{ ...fields, message: 'unknown', path: [{ key: name }] }] };
+  };
+  return { '~standard': { version: 1, vendor: 'test', validate } };
+}
+
+const libraries: [string, StandardSchemaV1][] = [
+  ['zod', schema],
+  ['valibot', imitating({ type: 'strict_object', expected: 'never' })],
+  ['arktype', imitating({ code: 'undeclared', expected: 'removed' })],
+];
+
+test.each(libraries)('a strict schema of %s gets no name of the shared layers that it lacks', async (_, own) => {
+  await put({ 'shared/mail.host': 'a', 'environment/default/region': 'eu', 'shared/limit': '2' });
+  const settings = await open(own);
+  expect(settings.value).toEqual({ limit: 2 });
+  expect(settings.state.issues).toEqual([]);
+});
+
+test.each<[string, string, object]>([
+  ['db.pool', '5', {}],
+  ['db', '{"port": 1, "pool": {"max": 5}}', { db: { port: 1 } }],
+  ['hosts', '[{"name": "a", "zone": 1}]', { hosts: [{ name: 'a' }] }],
+  ['rates', '{"eu": 1, "us": 2}', { rates: { eu: 1 } }],
+  ['storage', '{"path": "a", "zone": 1}', { storage: { path: 'a' } }],
+])('the shared %s = %s loses its unknown names, in the process and in the check', async (path, text, expected) => {
+  const settings = await open(nested);
+  await n.store.advance(1_000);
+  const { services } = await n.store.run(operations(n.other).config.check({ layer: 'shared' }, path, text, { isText: true }));
+  expect(services).toMatchObject([{ result: 'valid' }]);
+  await put({ [`shared/${path}`]: text });
+  expect(settings.value).toEqual({ limit: 1, ...expected });
+  expect(settings.state.issues).toEqual([]);
+});
+
+test('a shared value is still refused for a name that the schema has, in the process and in the check', async () => {
+  const settings = await open(nested);
+  await n.store.advance(1_000);
+  const value = { port: 'high', pool: 5 };
+  const { services } = await n.store.run(operations(n.other).config.check({ layer: 'shared' }, 'db', value));
+  expect(services).toMatchObject([{ result: 'invalid', issues: [{ path: 'db.port' }] }]);
+  await put({ 'shared/db': JSON.stringify(value) });
+  expect(settings.state.issues).toMatchObject([{ code: 'invalid-value', path: 'db.port' }]);
+});
+
+test('an empty shared value is refused only by a schema that has its name', async () => {
+  await put({ 'shared/region': '' });
+  expect((await open(schema)).state.issues).toEqual([]);
+  await expect(open(z.object({ region: z.string().optional() }))).rejects.toThrow('the value is empty');
 });

@@ -4,7 +4,17 @@ import { withDigits } from '../../core/json-text.ts';
 import { textOf } from '../storage/layout.ts';
 import { declarationsIn, secretPartsOf } from '../storage/secrets.ts';
 import { textsOf, withoutQuotes } from '../values/quotes.ts';
-import { areRelated, type ConfigLayer, hasPath, leavesOf, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
+import {
+  areRelated,
+  type ConfigLayer,
+  hasPath,
+  isShared,
+  leavesOf,
+  merged,
+  type Setting,
+  valueAt,
+  winningSetting,
+} from '../values/setting.ts';
 import { type SchemaIssue, TypeResolver, type Validate } from './type-resolver.ts';
 import { keepsAll, type UnknownPath, UnknownPaths } from './unknown-paths.ts';
 
@@ -129,7 +139,11 @@ export class SchemaValidator<T> {
   async validate(stored: readonly Setting[], mounted: readonly Setting[] = this.mounted): Promise<Accepted<T> | Refused> {
     const { below, variables } = this.#init;
     const faults = stored.flatMap((setting) => (setting.fault === undefined ? [] : { path: setting.path, reason: setting.fault, setting }));
-    const unreadable = faults.filter(({ setting }) => !setting.isMisnamed);
+    const lacked = await this.#unknownPaths.among(
+      faults.map(({ path }) => path),
+      this.localSettings,
+    );
+    const unreadable = faults.filter(({ setting }, at) => !setting.isMisnamed && !(isShared(setting) && lacked[at]?.isCertain));
     if (unreadable.length > 0) return { issues: unreadable };
     try {
       const reading = await new TypeResolver([...below, ...stored, ...mounted, ...variables], this.#validate).find();
@@ -191,8 +205,7 @@ export class SchemaValidator<T> {
   }
 
   async #unknownIn(settings: readonly Setting[], output: T): Promise<readonly (RefusedSetting & { readonly isMisspelt?: boolean })[]> {
-    // These two layers also hold the settings of other services.
-    const own = settings.filter(({ layer }) => layer !== 'shared' && layer !== 'environment');
+    const own = settings.filter((setting) => !isShared(setting));
     if (own.every(({ path, value }) => keepsAll(value, valueAt(output, path)))) return [];
     return (await this.#unknownPaths.in(merged(settings))).flatMap((unknown) =>
       own

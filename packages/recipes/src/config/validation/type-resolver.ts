@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { isDate } from 'node:util/types';
 import type { ValueIssue } from '@conclave/sdk';
-import { areRelated, isPlain, leavesOf, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
+import { areRelated, hasPath, isPlain, isShared, leavesOf, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
 import { readAs, spelledBoolean, type TypedText, valueFields } from '../values/typed-text.ts';
 
 /** Result of a schema. `hasThrown` is set if the issue is an error that the schema threw. */
@@ -236,7 +236,7 @@ export class TypeResolver<T> {
   async #hasOtherDefault(input: unknown, output: T, path: Path): Promise<boolean> {
     const isBlank = (leaf: unknown): boolean => typeof leaf === 'string' && leaf.trim() === '';
     for (let above = path; above.length > 0 && leavesOf(valueAt(input, above)).every(isBlank); above = above.slice(0, -1)) {
-      const other = await this.#validate(merged([{ path: [], value: withValue(input, above, undefined) }]));
+      const other = await this.#validate(withValue(input, above, undefined));
       if (other.issues !== undefined) continue;
       // A transform may have moved the field.
       const places = valueAt(output, path) === undefined ? converted(output, other.value, []) : [path];
@@ -272,7 +272,7 @@ export class TypeResolver<T> {
 
   async #attempt(choices: Choices): Promise<Attempt<T>> {
     const leaves: Leaf[] = [];
-    const settings = this.#settings.map((setting, at): Setting => {
+    let settings = this.#settings.map((setting, at): Setting => {
       if (setting.typed === undefined) return setting;
       const choose = (typed: TypedText, path: readonly string[]): unknown => {
         const id = `${at} ${JSON.stringify(path)}`;
@@ -282,8 +282,32 @@ export class TypeResolver<T> {
       };
       return { ...setting, value: readAs(setting.typed, choose, setting.path) };
     });
-    return { choices, settings, leaves, result: await this.#validate(merged(settings)) };
+    // Leaves out the shared names that a strict schema lacks. Valibot tells only the first one of each object.
+    for (;;) {
+      const result = await this.#validate(merged(settings));
+      const lacked = (result.issues ?? []).flatMap(lackedBy);
+      const rest = settings.map((setting) => (isShared(setting) ? lacked.reduce(without, setting) : setting));
+      if (rest.every((setting, at) => setting === settings[at])) return { choices, settings, leaves, result };
+      settings = rest;
+    }
   }
+}
+
+/** Returns the paths that an issue of zod, valibot or arktype refuses because a strict schema lacks their last name. */
+function lackedBy(issue: ValueIssue): readonly Path[] {
+  const { code, type, expected, keys, errors = [] } = Object(issue);
+  const path = pathOf(issue);
+  if (code === 'unrecognized_keys') return keys.map((name: string) => [...path, name]);
+  if (expected === 'removed' || (type === 'strict_object' && expected === 'never')) return [path];
+  if (code !== 'invalid_union') return [];
+  const [first = [], ...others] = (errors as ValueIssue[][]).map((issues) => issues.flatMap(lackedBy));
+  const common = first.filter((one) => others.every((paths) => paths.some((other) => isDeepStrictEqual(one, other))));
+  return common.map((rest) => [...path, ...rest]);
+}
+
+function without(setting: Setting, path: Path): Setting {
+  if (setting.value === undefined || !hasPath(setting, path)) return setting;
+  return { ...setting, value: withValue(setting.value, path.slice(setting.path.length), undefined) };
 }
 
 function pathOf({ path = [] }: ValueIssue): readonly string[] {
@@ -339,11 +363,12 @@ function converted(input: unknown, output: unknown, path: Path): readonly Path[]
   );
 }
 
-/** Returns a copy of a value with another part at a path. */
+/** Returns a copy of a value with another part at a path. Undefined removes the name. */
 function withValue(whole: unknown, [name, ...rest]: Path, part: unknown): unknown {
   if (name === undefined) return part;
   const inner = withValue(valueAt(whole, [name]), rest, part);
-  return Array.isArray(whole) ? whole.with(Number(name), inner) : { ...(whole as object), [name]: inner };
+  if (Array.isArray(whole)) return whole.with(Number(name), inner);
+  return Object.fromEntries(Object.entries({ ...(whole as object), [name]: inner }).filter(([, value]) => value !== undefined));
 }
 
 /** Returns whether an output is the typed value, apart from its spelling. */

@@ -176,3 +176,8 @@ export function setsPath({ path: own, value }: Pick<Setting, 'path' | 'value'>, 
 export function hasPath({ path: own, value }: Pick<Setting, 'path' | 'value'>, path: readonly string[]): boolean {
   return areRelated(own, path) && (own.length >= path.length || valueAt(value, path.slice(own.length)) !== undefined);
 }
+
+/** Returns whether a setting is in a layer that also holds the settings of other services. */
+export function isShared({ layer }: Setting): boolean {
+  return layer === 'shared' || layer === 'environment';
+}

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from 'node:util';
 import { createContext, Script } from 'node:vm';
 import type { OutputUnit, SchemaDraft, Validator } from '@cfworker/json-schema';
 import type { Namespace, ValueIssue } from '@conclave/sdk';
@@ -18,6 +19,8 @@ const wrappers =
   /^(?:properties|patternProperties|items|prefixItems|additionalItems|allOf|if|dependentSchemas|\$ref|\$(?:recursive|dynamic)Ref|(?:additional|unevaluated)(?:Properties|Items))$/;
 /** Keywords that further names in an object would satisfy. */
 const wantsNames = /^(?:required|dependentRequired|minProperties)$/;
+/** Places of the rules that allow only listed names. */
+const strictness = /\/(?:(?:additional|unevaluated)Properties|propertyNames\/enum)$/;
 /** Keywords that concern a value of the right type. */
 const limits = /^(?:min|max|exclusive|multipleOf|pattern$|format|uniqueItems)/;
 
@@ -132,6 +135,8 @@ interface Issue extends ValueIssue {
   readonly keyword: string;
   /** Tells `TypeResolver` that the value has the right type, as the issues of valibot do. */
   readonly kind: 'validation' | undefined;
+  /** Tells it that a strict schema lacks the name, as the issues of arktype do. */
+  readonly expected?: 'removed' | undefined;
 }
 
 /** Converts the errors of the validator to issues like those of a library. No message quotes a value. */
@@ -157,7 +162,8 @@ function issuesOf(errors: readonly OutputUnit[], value: unknown, hidden: readonl
       if (wantsNames.test(keyword) && hidden.some((one) => one.length <= path.length && areRelated(one, path))) continue;
       const missing = keyword === 'required' ? /"(.*)"/s.exec(error)?.[1] : undefined;
       const kind = limits.test(keyword) ? 'validation' : undefined;
-      issues.push({ path: missing === undefined ? path : [...path, missing], keyword, kind, message: messageOf(keyword, error) });
+      const expected = /^(?:false|enum)$/.test(keyword) && strictness.test(keywordLocation) ? 'removed' : undefined;
+      issues.push({ path: missing === undefined ? path : [...path, missing], keyword, kind, expected, message: messageOf(keyword, error) });
     }
   }
   return issues;
@@ -171,6 +177,9 @@ function ofUnion(branches: readonly (readonly Issue[])[], path: readonly string[
     own.length === path.length ? /^(?:type|const|enum|false)$/.test(keyword) : own.length === path.length + 1 && keyword === 'const';
   const [meant, ...others] = branches.filter((issues) => !issues.some(isOther));
   if (meant !== undefined && others.length === 0) return meant;
+  const lacked = branches.map((issues) => issues.filter(({ expected }) => expected !== undefined));
+  const common = lacked[0]?.filter((one) => lacked.every((issues) => issues.some((other) => isDeepStrictEqual(one.path, other.path))));
+  if (common?.length) return common;
   const reasons = branches.flat().map((issue) => [issue.path.slice(path.length).join('.'), issue.message].filter(Boolean).join(': '));
   return [{ path, keyword: 'anyOf', kind: undefined, message: `no alternative fits (${[...new Set(reasons)].slice(0, 5).join('; ')})` }];
 }
