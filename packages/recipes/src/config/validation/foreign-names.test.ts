@@ -105,3 +105,30 @@ test('an empty shared value is refused only by a schema that has its name', asyn
   expect((await open(schema)).state.issues).toEqual([]);
   await expect(open(z.object({ region: z.string().optional() }))).rejects.toThrow('the value is empty');
 });
+
+const advice = /loosen the schema, or use two services/;
+
+test.each(libraries)("a strict schema of %s refuses a name in the service's layer, and names the key and the cure", async (_, own) => {
+  await put({ 'shared/batch': '1', [`${cart}/batch`]: '2', [`${cart}/limit`]: '2' });
+  await expect(open(own)).rejects.toMatchObject({
+    code: 'invalid-value',
+    details: { key: `${root}${cart}/batch`, issues: [{ path: ['batch'], message: expect.stringMatching(advice) }] },
+  });
+});
+
+test('a running process and the check give the same advice, and quote no name within a secret', async () => {
+  const settings = await n.store.run(config(n.client, 'cart', { schema: nested, secret: ['db'], report: true }));
+  await n.store.advance(1_000);
+  const { services } = await n.store.run(operations(n.other).config.check('cart', 'batch', 2));
+  expect(services).toMatchObject([{ issues: [{ path: 'batch', reason: expect.stringMatching(advice) }] }]);
+  await put({ [`${cart}/db`]: '{"port": 1, "hunter2": 1}' });
+  expect(settings.state.issues).toMatchObject([{ code: 'invalid-value', path: 'db', reason: expect.stringMatching(advice) }]);
+  expect(n.warnings.join()).not.toContain('hunter2');
+});
+
+test('a name in the defaults is refused without that advice, and a loose schema only warns of a stored one', async () => {
+  const refused = n.store.run(config(n.client, 'cart', { schema, defaults: Object({ batch: 1 }) }));
+  await expect(refused).rejects.toThrow(/^(?!.*two services).*batch/);
+  await put({ [`${cart}/batch`]: '2' });
+  expect((await open(z.object(schema.shape))).state.issues).toMatchObject([{ code: 'unknown-setting', path: 'batch' }]);
+});

@@ -14,7 +14,7 @@ export type Validate<T> = (value: unknown) => Promise<Validated<T>>;
 export interface SchemaIssue {
   readonly path: readonly string[];
   readonly message: string;
-  /** Advice on how the value was typed. Never quotes the value. */
+  /** Advice on how the value was typed or named. Never quotes the value. */
   readonly hint?: string | undefined;
   /** Set if the value is at fault, although a higher layer overrides it. */
   readonly setting?: Setting | undefined;
@@ -64,6 +64,7 @@ const probesMax = 64;
 const hints = {
   rounded: 'the number has more digits than a JavaScript number holds, and is never rounded: use a text or a bigint in the schema',
   'not-json': 'the value starts with a quote or a bracket, and is not valid JSON',
+  strict: 'remove the name, or if another program needs it, loosen the schema, or use two services',
 };
 
 /** Finds the readings of typed values that the schema accepts. Needs a single validation if it accepts the first ones. */
@@ -95,7 +96,9 @@ export class TypeResolver<T> {
       return issues.length === 0 ? { settings, value: result.value, replaced, blanks } : { settings, issues };
     }
     const hasRightType = rightTypeAmong(result.issues);
-    const issues = result.issues.map((issue): SchemaIssue => {
+    const issues = result.issues.flatMap((issue): SchemaIssue | readonly SchemaIssue[] => {
+      const ofOwnLayers = lackedInOwnLayers(issue, settings);
+      if (ofOwnLayers.length > 0) return ofOwnLayers;
       const path = pathOf(issue);
       const isBelow = (leaf: Leaf): boolean => leaf.typed.doubt === 'not-json' && path.length > 0 && areRelated(path, leaf.path);
       const doubt = (leafAt(attempt, path) ?? attempt.leaves.find(isBelow))?.typed.doubt;
@@ -303,6 +306,17 @@ function lackedBy(issue: ValueIssue): readonly Path[] {
   const [first = [], ...others] = (errors as ValueIssue[][]).map((issues) => issues.flatMap(lackedBy));
   const common = first.filter((one) => others.every((paths) => paths.some((other) => isDeepStrictEqual(one, other))));
   return common.map((rest) => [...path, ...rest]);
+}
+
+/** Returns an issue for each name that the service or the instance has in the store, and that a strict schema lacks. */
+function lackedInOwnLayers(issue: ValueIssue, settings: readonly Setting[]): readonly SchemaIssue[] {
+  return lackedBy(issue).flatMap((path) => {
+    const setting = winningSetting(settings, path);
+    if (setting?.layer !== 'service' && setting?.layer !== 'instance') return [];
+    // A name within a value may be secret, so it stays in the message, which is masked.
+    if (setting.path.length < path.length) return { path: pathOf(issue), message: issue.message, hint: hints.strict, setting };
+    return { path, message: 'the schema does not allow this name', hint: hints.strict, setting };
+  });
 }
 
 function without(setting: Setting, path: Path): Setting {
