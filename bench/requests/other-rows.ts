@@ -73,11 +73,19 @@ async function settings(_: Client, scale: number): Promise<Row[]> {
   const section = (of: number): Record<string, number> => Object.fromEntries(listOf(10, (at) => [`field${at}of${of}`, at]));
   const plain: Sections = Object.fromEntries(listOf(5 * scale, (at) => [`section${at}`, section(at)]));
   const cart = await config(undefined, 'cart', { schema, fixed: plain });
+  const names = namesOf(2_000 * scale);
+  const table = new Set(names);
+  const lookup = await config(undefined, 'cart', { schema, fixed: { table } });
   return [
     {
       name: `\`value\`, one of ${50 * scale} settings`,
       ours: () => (cart.value as Sections)['section3']?.['field3of3'],
       others: { 'a plain object': () => plain['section3']?.['field3of3'] },
+    },
+    {
+      name: `\`value\`, \`has\` on a Set of ${table.size}`,
+      ours: (at) => (lookup.value as { table: Set<unknown> }).table.has(names[at]),
+      others: { 'a plain Set': (at) => table.has(names[at]!) },
     },
   ];
 }

@@ -84,7 +84,10 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
     this.#init = init;
   }
 
-  /** Current settings, always valid. Each read returns a copy, which shares only instances of classes other than Map, Set and Date. */
+  /**
+   * Current settings, always valid. Each read copies the plain objects, lists and Dates, and shares the instances of other classes.
+   * A Set or Map is read-only with all that it contains, so make a large lookup table one of these in the schema.
+   */
   get value(): T {
     return copyOf(this.#init.accepted.value.value, true);
   }

@@ -1,4 +1,5 @@
 // Tests that no reader can change the settings or the declared defaults of another.
+import { inspect, isDeepStrictEqual } from 'node:util';
 import { config, flags } from '@conclave/recipes';
 import { firstValueFrom } from 'rxjs';
 import { expect, test } from 'vitest';
@@ -28,8 +29,6 @@ function spoil(mine: Settings): void {
   mine.search.headers['authorization'] = 'token';
   mine.hosts[0]!.name = 'b';
   mine.access.users.shift();
-  mine.zones.clear();
-  mine.limits.get('eu')?.push(2);
   mine.since.setFullYear(1999);
 }
 
@@ -50,6 +49,59 @@ test('neither a subscriber nor its selector changes the settings, or causes anot
   await settings.write('zones', ['us'], { layer: 'service' });
   expect(seen).toEqual(['user-0']);
   expect(settings.value).toEqual(schema.parse({ ...fixed, zones: ['us'] }));
+});
+
+test('all readers share a Set or Map, until a change replaces it', async () => {
+  await using settings = await config(undefined, 'cart', { schema, fixed });
+  const { zones, limits } = settings.value;
+  expect(settings.value.zones).toBe(zones);
+  expect(await firstValueFrom(settings.select((all) => all.limits))).toBe(limits);
+  await settings.write('zones', ['us'], { layer: 'service' });
+  expect([zones, settings.value.zones]).toEqual([new Set(['eu']), new Set(['us'])]);
+});
+
+type Entry = { hosts: { name: string }[]; since: Date; zones: Set<string> };
+const tableOf = (): Map<string, Entry> => new Map([['cart', { hosts: [{ name: 'a' }], since: new Date(0), zones: new Set(['eu']) }]]);
+
+test('a shared Set or Map looks like any other', () => {
+  const { table } = copyOf({ table: tableOf() }, true);
+  expect(table).toBeInstanceOf(Map);
+  expect(table).toStrictEqual(tableOf());
+  expect(isDeepStrictEqual(table, tableOf())).toBe(true);
+  expect(inspect(table, { depth: 9 })).toBe(inspect(tableOf(), { depth: 9 }));
+  expect(structuredClone(table).set('mail', table.get('cart')!).size).toBe(2);
+});
+
+test.each<[string, (table: Map<string, Entry>, entry: Entry) => unknown]>([
+  ['set', (table, entry) => table.set('mail', entry)],
+  ['getOrInsert', (table, entry) => table.getOrInsert('mail', entry)],
+  ['getOrInsertComputed', (table, entry) => table.getOrInsertComputed('mail', () => entry)],
+  ['delete', (table) => table.delete('cart')],
+  ['clear', (table) => table.clear()],
+  ['add', (_, { zones }) => zones.add('us')],
+  ['setFullYear', (_, { since }) => since.setFullYear(1999)],
+])('%s throws within a shared Map, and says what to do', (name, change) => {
+  const { table } = copyOf({ table: tableOf() }, true);
+  expect(() => change(table, table.get('cart')!)).toThrow(new RegExp(`^${name} cannot change .* change a copy`));
+  expect(table).toEqual(tableOf());
+});
+
+test('the objects and lists within a shared Map are frozen, and its original is left as it was', () => {
+  const original = tableOf();
+  const entry = copyOf({ original }, true).original.get('cart')!;
+  expect([entry, entry.hosts, entry.hosts[0]].map(Object.isFrozen)).toEqual([true, true, true]);
+  const own = original.get('cart')!;
+  expect([original, own, own.hosts, own.since, own.zones].filter(Object.isFrozen)).toEqual([]);
+  expect(own.zones.add('us').size).toBe(2);
+  expect(entry.zones.size).toBe(1);
+});
+
+test('a circular reference within a shared Set does not lead to the original', () => {
+  const peers = new Set<unknown>();
+  peers.add({ peers });
+  const shared = copyOf({ peers }, true).peers;
+  expect(shared).not.toBe(peers);
+  expect(Object([...shared][0]).peers).toBe(shared);
 });
 
 test('a copy with a large list can be cloned, frozen and assigned to', () => {

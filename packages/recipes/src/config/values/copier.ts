@@ -1,4 +1,5 @@
 import { isDate, isMap, isSet } from 'node:util/types';
+import { invalidArgument } from '../../core/errors.ts';
 import { isPlain } from './setting.ts';
 
 /** Makes copies of one value. */
@@ -13,9 +14,13 @@ const lazyAbove = 128;
 
 const copiers = new WeakMap<object, Copier | undefined>();
 
+const setGuards = guardsOf(['add', 'delete', 'clear']);
+const mapGuards = guardsOf(['set', 'getOrInsert', 'getOrInsertComputed', 'delete', 'clear']);
+const dateGuards = guardsOf(Object.getOwnPropertyNames(Date.prototype).filter((name) => name.startsWith('set')));
+
 /**
- * Returns a copy of settings, so that no reader can change those of another. Copies plain objects, arrays, Maps, Sets and Dates, and
- * shares other instances. The original must not change after the first call.
+ * Returns a copy of settings, so that no reader can change those of another. Copies plain objects, arrays and Dates. All copies share one
+ * read-only copy of each Set and Map, and the other instances themselves. The original must not change after the first call.
  *
  * @param isLazy - leaves large fields until they are read
  */
@@ -34,22 +39,68 @@ function copierOf(value: unknown, above: readonly unknown[]): Copier | undefined
   if (typeof value !== 'object' || value === null || above.includes(value)) return undefined;
   const within = [...above, value];
   if (isPlain(value)) return objectCopier(value, within);
-  // An instance of a subclass has a further prototype.
-  if (Object.getPrototypeOf(Object.getPrototypeOf(Object.getPrototypeOf(value))) !== null) return undefined;
+  if (isOfSubclass(value)) return undefined;
   if (isDate(value)) return { size: 1, copy: () => new Date(value) };
-  if (Array.isArray(value)) return listCopier(value, within, (items) => items);
-  if (isSet(value)) return listCopier([...value], within, (items) => new Set(items));
-  return isMap(value) ? listCopier([...value], within, (entries) => new Map(entries as [unknown, unknown][])) : undefined;
+  if (Array.isArray(value)) return listCopier(value, within);
+  if (!isSet(value) && !isMap(value)) return undefined;
+  const shared = readOnlyCopy(value, new Map());
+  return { size: 1, copy: () => shared };
 }
 
-function listCopier(items: readonly unknown[], above: readonly unknown[], make: (items: unknown[]) => unknown): Copier {
+/** An instance of a subclass has a further prototype. The value must not be a plain object. */
+function isOfSubclass(value: object): boolean {
+  return Object.getPrototypeOf(Object.getPrototypeOf(Object.getPrototypeOf(value))) !== null;
+}
+
+/**
+ * Returns a deep copy that cannot be changed. The original stays as it is, because the user may own it.
+ *
+ * @param copies - by their originals, for circular references
+ */
+function readOnlyCopy(value: unknown, copies: Map<unknown, object>): unknown {
+  if (typeof value !== 'object' || value === null || (!isPlain(value) && isOfSubclass(value))) return value;
+  if (copies.has(value)) return copies.get(value);
+  const inner = (part: unknown): unknown => readOnlyCopy(part, copies);
+  const begin = <Copy extends object>(blank: Copy, guards: PropertyDescriptorMap = {}): Copy => {
+    copies.set(value, blank);
+    return Object.defineProperties(blank, guards);
+  };
+  if (isDate(value)) begin(new Date(value), dateGuards);
+  else if (isSet(value)) {
+    const copy = begin(new Set(), setGuards);
+    for (const item of value) Set.prototype.add.call(copy, inner(item));
+  } else if (isMap(value)) {
+    const copy = begin(new Map(), mapGuards);
+    for (const [key, item] of value) Map.prototype.set.call(copy, inner(key), inner(item));
+  } else if (Array.isArray(value)) {
+    const copy = begin<unknown[]>([]);
+    for (const item of value) copy.push(inner(item));
+  } else if (isPlain(value)) {
+    const copy = begin(Object.create(Object.getPrototypeOf(value)));
+    for (const [name, field] of Object.entries(Object.getOwnPropertyDescriptors(value)))
+      Object.defineProperty(copy, name, 'value' in field ? { ...field, value: inner(field.value) } : field);
+  } else return value;
+  return Object.freeze(copies.get(value));
+}
+
+/** Returns methods that throw. As hidden fields, they leave an object equal to others of its class, which a subclass would not. */
+function guardsOf(names: readonly string[]): PropertyDescriptorMap {
+  const guardOf = (name: string) => (): never => {
+    throw invalidArgument(
+      `${name} cannot change a Set or Map of the settings, which all readers share: change a copy from structuredClone`,
+    );
+  };
+  return Object.fromEntries(names.map((name) => [name, { value: guardOf(name) }]));
+}
+
+function listCopier(items: readonly unknown[], above: readonly unknown[]): Copier {
   const parts = partsOf(items.entries(), above);
   return {
     size: items.length + sizeOf(parts),
     copy(isLazy) {
       const copy = items.slice();
       for (const { name, copier } of parts) copy[name] = copier.copy(isLazy);
-      return make(copy);
+      return copy;
     },
   };
 }
