@@ -172,9 +172,9 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
    * If other processes change settings at the same time, it validates the combined result again, and rejects with `conflict` after 20
    * attempts. After the outcome `unknown`, read the setting, or repeat the call with the same `ifRevision`.
    *
-   * @throws ConclaveError `invalid-value` if the schema refuses the settings, `conflict` if the setting was changed after
-   * `ifRevision`, `not-accepted` if the change is stored but waits for the correction of another setting, `invalid-argument`,
-   * `unavailable`, `deadline-exceeded`, …
+   * @throws ConclaveError `invalid-value` if the schema refuses the settings or the value lacks a secret that is stored below its path,
+   * `conflict` if the setting was changed after `ifRevision`, `not-accepted` if the change is stored but waits for the correction of
+   * another setting, `invalid-argument`, `unavailable`, `deadline-exceeded`, …
    */
   write<Path extends string, Output, In>(
     // Takes the types from `this`. With those of the class, a `Config<T, Input>` would not be assignable to `Config<T>`.

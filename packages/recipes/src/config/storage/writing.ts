@@ -1,10 +1,11 @@
-import { isConclaveError, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { compareAndSwap } from '../../core/journal/compare-and-swap.ts';
 import type { KeyStore, Snapshot, Targets, Writes } from '../../core/key-store.ts';
 import { type ChangeDescription, withAuthorship } from './authorship.ts';
 import { assertUnchanged, type Seen } from './conflicts.ts';
-import { byKey, isAuthorKey, type LayerAddress, type Layers, prefixBelow, subjectOf, textOf } from './layout.ts';
+import { byKey, isAuthorKey, type LayerAddress, type Layers, pathIn, prefixBelow, subjectOf, textOf } from './layout.ts';
+import { lostSecrets } from './lost-secrets.ts';
 import { type Declaration, marksFor, Secrets, secretKeyOf, secretRoot } from './secrets.ts';
 import { type TrialRecord, trialKeyOf } from './trial-record.ts';
 
@@ -28,16 +29,22 @@ export interface SettingsEdit extends ChangeDescription {
   readonly endsTrial?: TrialRecord | undefined;
   /** Default: the change has no condition. */
   readonly seen?: Seen | undefined;
+  /** Set to write although a check fails. */
+  readonly force?: boolean | undefined;
   readonly plan: Plan;
 }
 
-/** Writes settings together with their authors, their notes and the entry in the journal. Resolves with the revision. */
+/**
+ * Writes settings together with their authors, their notes and the entry in the journal. Resolves with the revision.
+ *
+ * @throws ConclaveError `invalid-value` if the action `set` would delete a secret below its path, …
+ */
 export async function writeSettings(edit: SettingsEdit, options?: RequestOptions): Promise<bigint> {
   const { store, client, place, action, undoes, by, reason, targets, own, secret = [], endsTrial } = edit;
   const change = { action, undoes, by, reason };
   const marked: Declaration[] = secret.map((path) => ({ names: place.names.slice(0, 2), path }));
   const ended = endsTrial === undefined ? [] : [trialKeyOf(place.names)];
-  const declared = [...marked, ...(own?.paths.map((path) => ({ names: own.place.names, path })) ?? [])];
+  const declared = own?.paths.map((path) => ({ names: own.place.names, path })) ?? [];
   // The note marks a path for all who read its layer. Other instances and environments of a service need a key in `secret/`.
   let marks = marked.filter(({ names }) => names.length === 2).map(({ names, path }) => [secretKeyOf(names, path), ''] as const);
   // This read runs at the same time as that of the settings. If it fails, the plan rejects.
@@ -50,7 +57,10 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
       await assertUnchanged(edit.seen, { place, now: stored }, (revision) => store.read(targets, { ...options, revision }));
     const writes = await edit.plan({ ...snapshot, stored });
     const reported = await reading;
-    const secrets = new Secrets([...snapshot.keys.values(), ...(reported ?? [])], declared);
+    const keys = [...snapshot.keys.values(), ...(reported ?? [])];
+    const lost = action === 'set' && edit.force !== true ? lostSecrets({ place, stored, writes }, new Secrets(keys, declared)) : [];
+    if (lost.length > 0) throw lossOf(lost, [...writes.keys()].at(-1) ?? '', own === undefined);
+    const secrets = new Secrets(keys, [...marked, ...declared]);
     // Without the reported paths, a service knows only the secrets of its own layers.
     if (reported !== undefined || (own !== undefined && place.names.length >= 2)) isSecret = (key, value) => secrets.inKey(key, value);
     const secretPaths = [...new Set(secrets.declaredFor(place.names).map(({ path }) => textOf(path)))];
@@ -75,6 +85,13 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
     );
     return revision;
   }
+}
+
+function lossOf(lost: ReturnType<typeof lostSecrets>, key: string, hasForce: boolean): ConclaveError {
+  const refusal = `nothing was written: ${lost.map(({ path, reason }) => `${path}: ${reason}`).join('; ')}`;
+  const details = { key, refusal, issues: lost.map(({ path, reason }) => ({ path: pathIn(path), message: reason })) };
+  const message = hasForce ? `${refusal} (set writes it nevertheless with the option force)` : refusal;
+  return new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied', details });
 }
 
 /** Plans to write or delete a setting, and to delete those within it. */

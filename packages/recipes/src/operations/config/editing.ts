@@ -27,21 +27,18 @@ import type { Authorship } from '../../core/journal/journal.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import { readableParts, readListing } from '../../core/listings/listing.ts';
 import { type CheckResult, checkChange } from './change-check.ts';
-import { checkKeepingSecrets } from './lost-secrets.ts';
 import { StoredLayers } from './stored-layers.ts';
 import { toPlace } from './target.ts';
 import { assertInUse, type WrittenChange } from './waiting-change.ts';
 
 /** Change by the operations. */
-export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'seen' | 'endsTrial'> {
+export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'seen' | 'endsTrial' | 'force'> {
   readonly place: LayerAddress;
   readonly action: string;
   readonly undoes?: bigint | undefined;
   plan(now: Layers & Snapshot, reports: readonly KeyValue[]): Writes;
   /** False if the values may have been typed by a person. */
   readonly isExact: boolean;
-  /** Set to write although the check fails. */
-  readonly force?: boolean | undefined;
 }
 
 export interface SettingEdit {
@@ -142,10 +139,7 @@ export async function writeChecked(
     const writes = edit.plan(now, reports.kvs);
     if (writes.size === 0) return writes;
     const proposal = { runtime, place, stored: now.stored, writes, reports: reports.kvs, isExact, allowsNew };
-    const problems = [...reports.problems, ...layers.problems];
-    const check = await (edit.action === 'set'
-      ? checkKeepingSecrets(client, proposal, { problems, options })
-      : checkChange(proposal, problems));
+    const check = await checkChange(proposal, [...reports.problems, ...layers.problems]);
     if (!check.isValid && force !== true) throw refusalOf(check, [...writes.keys()].at(-1) ?? '');
     whyUnchecked = check.isValid ? check.whyUnchecked : 'the check has failed, and the option force has overridden it';
     return writes;
