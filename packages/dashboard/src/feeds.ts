@@ -138,11 +138,12 @@ export const feeds = {
   ),
   settings: live(
     ({ ops }, target: SettingsNames) => ops.config.watchOne(target),
-    ({ settings, instanceSettings, issues, fields = [], trial }, window) => {
+    ({ settings, instanceSettings, issues, blockers, fields = [], trial }, window) => {
       const list = rowsOf(settings, window, { wordsOf: ({ path }) => [path] });
       // Sends the fields of the shown rows, and some more of the schema for the form that adds a setting.
       const sent = fields.filter((field, at) => at < 4 * pageRows || list.rows.some(({ path }) => path === field.path));
-      return { ...list, instanceSettings: instanceSettings.slice(0, pageRows), issues, fields: sent, trial: summaryOf(trial) };
+      const notices = { instanceSettings: instanceSettings.slice(0, pageRows), issues, blockers: blockers.slice(0, pageRows) };
+      return { ...list, ...notices, fields: sent, trial: summaryOf(trial) };
     },
   ),
   why: live(

@@ -105,7 +105,15 @@ export type {
   SettingsImportOptions,
   SettingUnsetOptions,
 } from './operations/config/operations.ts';
-export type { EffectiveSetting, EffectiveSettings, SettingExplanation, SettingOrigin, ShownValue } from './operations/config/overview.ts';
+export type {
+  EffectiveSetting,
+  EffectiveSettings,
+  KeptValue,
+  SettingBlocker,
+  SettingExplanation,
+  SettingOrigin,
+  ShownValue,
+} from './operations/config/overview.ts';
 export type { ProcessProgress, SettingsProgress } from './operations/config/progress.ts';
 export type { SettingField } from './operations/config/setting-field.ts';
 export type { ConfiguredService, ConfiguredServices, SettingsNames, SettingsTarget } from './operations/config/target.ts';

@@ -62,6 +62,7 @@ const trialDetails = [
 const show: Command<Layer & { reveal?: boolean }> = {
   name: 'show',
   summary: 'Show the settings of a service, each with the layer that wins',
+  details: ['If a change is refused or waits, it shows the value in use, and the invalid setting that holds up all changes.'],
   examples: [['Which settings does cart have in production?', 'conclave config show cart --env prod']],
   arguments: serviceArgument,
   options: readOptions,
@@ -103,7 +104,7 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
         instanceHint('why', { ...config.namesOf(target), path }, setting.exceptions, cli),
       ],
     });
-    if (cli.options.watch === true || last?.origins.length !== 0 || last.trial !== undefined) return;
+    if (cli.options.watch === true || last?.origins.length !== 0 || last.kept.length > 0 || last.trial !== undefined) return;
     cli.exitCode = exitCodes[last.problems.some(({ code }) => code === 'permission-denied') ? 'denied' : 'not-found'].code;
     const paths = (await config.get(target, cli.request)).settings.map((setting) => setting.path);
     const lastName = (one: string): string => one.slice(one.lastIndexOf('.') + 1);
@@ -462,7 +463,7 @@ async function showDryRun(input: Edit, { target, value }: { target: Target; valu
       line(
         other.layer === 'schema' ? "The schema's default is " : `The layer ${other.layer} has `,
         settingValue(other),
-        other === now?.origins[0] ? ', which applies now.' : '.',
+        other === now?.origins[0] && now.kept.length === 0 ? ', which applies now.' : '.',
       ),
     now?.trial && `It ends the trial ${now.trial.id}.`,
     verdict,

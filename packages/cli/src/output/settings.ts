@@ -1,7 +1,9 @@
 import type {
   ConfiguredServices,
+  EffectiveSetting,
   EffectiveSettings,
   ImportedSetting,
+  KeptValue,
   SettingExplanation,
   SettingIssue,
   SettingsCheck,
@@ -78,24 +80,25 @@ export function directoryTable({ services, environments, sharedSettings }: Confi
   ];
 }
 
-export function settingsTable({ settings, instanceSettings, issues }: EffectiveSettings): View {
+export function settingsTable({ settings, instanceSettings, issues, blockers }: EffectiveSettings): View {
   const own = instanceSettings.map(({ instance, path }) => [instance, path]);
   const rows = settings.map((setting) => {
     const [origin] = setting.origins;
-    return [setting.path, [settingValue(setting), refusal(origin?.refusedBy)], origin?.layer ?? null, origin?.by ?? null, age(origin?.at)];
+    return [setting.path, valuesInUse(setting), origin?.layer ?? null, origin?.by ?? null, age(origin?.at)];
   });
   return [
     table(['SETTING', 'VALUE', 'LAYER', 'BY', 'WHEN'], rows, 'No settings.'),
     own.length > 0 && ['', 'These instances have a value of their own, which wins there:', table(['INSTANCE', 'SETTING'], own)],
     issues.length > 0 && ['', tinted('bad', `The schema objects: ${issuesText(issues)}`)],
+    blockerLines(blockers),
   ];
 }
 
 export function explanation(setting: SettingExplanation): View {
-  const { path, origins, exceptions, field } = setting;
+  const { path, origins, kept, blockers, exceptions, field } = setting;
   const [winner] = origins;
   const rows = origins.map((origin) => [
-    origin === winner ? tinted('good', origin.layer) : origin.layer,
+    origin === winner && kept.length === 0 ? tinted('good', origin.layer) : origin.layer,
     [settingValue(origin), refusal(origin.refusedBy)],
     origin.by,
     age(origin.at),
@@ -106,15 +109,17 @@ export function explanation(setting: SettingExplanation): View {
     processName(process),
     instance,
     origin?.layer ?? null,
-    origin && settingValue(origin),
+    origin && [settingValue(origin), refusal(origin.refusedBy)],
     origin?.by ?? null,
     age(origin?.at),
     origin?.reason ?? null,
   ]);
   return [
-    winner === undefined
-      ? none(`No layer sets ${path}.`)
-      : [line(`${path} is `, settingValue(setting, Number.POSITIVE_INFINITY), `, from the layer ${winner.layer}.`), ''],
+    kept.length > 0
+      ? [kept.map((one) => line(`${path} is `, keptText(one, setting), one.whyUnknown ? `: ${one.whyUnknown}.` : '.')), '']
+      : winner === undefined
+        ? none(`No layer sets ${path}.`)
+        : [line(`${path} is `, settingValue(setting, Number.POSITIVE_INFINITY), `, from the layer ${winner.layer}.`), ''],
     table(['LAYER', 'VALUE', 'BY', 'WHEN', 'REASON', 'SOURCE'], rows),
     field !== undefined &&
       (field.description ?? field.accepts) !== null && [
@@ -126,6 +131,7 @@ export function explanation(setting: SettingExplanation): View {
       'Another value wins in these processes:',
       table(['PROCESS', 'INSTANCE', 'LAYER', 'VALUE', 'BY', 'WHEN', 'REASON'], others),
     ],
+    blockerLines(blockers),
   ];
 }
 
@@ -147,6 +153,30 @@ export function progressTable({ total, accepted, refused, lagging, isComplete, p
   ];
 }
 
-function refusal(processes = 0): Text {
-  return processes === 0 ? '' : tinted('bad', ` (refused by ${count(processes, 'process', 'processes')})`);
+function valuesInUse(setting: EffectiveSetting): Text {
+  return setting.kept.length === 0 ? settingValue(setting) : setting.kept.map((one, at) => [at === 0 ? '' : '; ', keptText(one, setting)]);
+}
+
+/** Returns a text such as `50 in 2 processes (5000 is refused)`. */
+function keptText(kept: KeptValue, stored: ShownValue): Text {
+  const { state, isRemoval, processes, layer, whyUnknown } = kept;
+  const value = whyUnknown !== null ? 'unknown' : layer === null ? 'not set' : settingValue(kept);
+  const change = isRemoval ? 'its removal' : stored.hidden === null ? settingValue(stored) : 'its change';
+  const verdict = state === 'refused' ? tinted('bad', 'is refused') : tinted('warn', 'waits');
+  return [value, ` in ${count(processes, 'process', 'processes')} (`, change, ' ', verdict, ')'];
+}
+
+function blockerLines(blockers: EffectiveSettings['blockers']): View {
+  const rows = blockers.map(({ environment, service, instance, processes, total, path, reason }) => [
+    path || 'all settings',
+    [environment, service, ...(instance === null ? [] : [instance])].join('/'),
+    `${processes} of ${total}`,
+    reason,
+  ]);
+  const heading = tinted('bad', 'All changes wait in these processes until you correct or delete the invalid setting:');
+  return rows.length > 0 && ['', heading, table(['INVALID', 'SERVICE', 'PROCESSES', 'WHY'], rows)];
+}
+
+function refusal(processes: number): Text {
+  return processes === 0 ? '' : tinted('bad', ` (not used by ${count(processes, 'process', 'processes')})`);
 }

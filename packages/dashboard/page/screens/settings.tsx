@@ -1,5 +1,6 @@
 import type {
   EffectiveSetting,
+  SettingBlocker,
   SettingField,
   SettingOrigin,
   SettingsCheck,
@@ -177,6 +178,7 @@ function Layer({ target }: { target: Target }) {
         {(list) => (
           <>
             <Trial key={titleOf(target)} target={target} trial={trial} revision={list.revision} changes={history.value?.changes} />
+            <Blockers blockers={list.blockers} />
             {list.issues.map(({ path, reason }) => (
               <Notice key={path + reason} tone="critical">
                 <code>{path}</code> {sentence(reason)}
@@ -216,7 +218,7 @@ function Layer({ target }: { target: Target }) {
                       );
                     },
                   },
-                  { title: 'Value', cell: (setting) => <Value shown={setting} /> },
+                  { title: 'Value', cell: (setting) => <InUse setting={setting} /> },
                   {
                     title: 'From',
                     cell: ({ origins: [winner, ...others] }) =>
@@ -291,15 +293,23 @@ function Why({ target, path }: { target: Target; path: string }) {
         )}
       </Heading>
       <Loaded answer={answer}>
-        {({ origins, exceptions, exceptionCount, revision, hidden, field, trial }) => (
+        {({ origins, kept, blockers, exceptions, exceptionCount, revision, value, hidden, field, trial }) => (
           <>
+            <Blockers blockers={blockers} />
             {(field?.description || field?.accepts) && (
               <p class="muted">
                 {field.description && sentence(field.description)} {field.accepts && `Accepts ${cut(field.accepts, 300)}.`}
               </p>
             )}
             <Trial key={titleOf(target) + path} target={target} trial={trial} revision={revision} changes={history.value?.changes} />
-            <Card title="Why it has this value" note="The highest layer that sets it wins">
+            {kept.length > 0 && (
+              <Card title="Value in use">
+                <div class="body">
+                  <InUse setting={{ value, hidden, kept }} charactersMax={2_000} />
+                </div>
+              </Card>
+            )}
+            <Card title={kept.length > 0 ? 'What the layers have' : 'Why it has this value'} note="The highest layer that sets it wins">
               <Table
                 label="Layers"
                 rows={origins}
@@ -311,7 +321,8 @@ function Why({ target, path }: { target: Target; path: string }) {
                     kind: 'name',
                     cell: (origin, at) => (
                       <>
-                        <Origin origin={origin} /> <Standing origin={origin} higher={origins.slice(0, at)} path={path} />
+                        <Origin origin={origin} />{' '}
+                        <Standing origin={origin} higher={origins.slice(0, at)} path={path} isUsed={kept.length === 0} />
                         {origin.revision === null && origin.key && <Detail>{origin.key}</Detail>}
                         {(pathOf(origin) ?? path) !== path && (
                           <Detail>
@@ -342,7 +353,9 @@ function Why({ target, path }: { target: Target; path: string }) {
                 ]}
               />
             </Card>
-            {hidden === 'secret' && <Reveal key={origins[0]?.revision} target={target} path={path} />}
+            {[{ hidden }, ...kept].some((one) => one.hidden === 'secret') && (
+              <Reveal key={origins[0]?.revision} target={target} path={path} />
+            )}
             {exceptions.length > 0 && (
               <Card
                 title="Processes with another value"
@@ -385,16 +398,26 @@ function useHistory(target: Target | undefined, path?: string): Answer<View<'set
   return { ...answer, value: { ...value, changes: value.changes.filter(({ edits }) => edits.some(({ name }) => areRelated(name, path))) } };
 }
 
-/** Returns the path that a value is stored under, which may be a parent or a child of the shown one. */
 /** Says whether a value applies. The parts of an object can come from several origins. */
-function Standing({ origin, higher, path }: { origin: SettingOrigin; higher: readonly SettingOrigin[]; path: string }) {
+function Standing({
+  origin,
+  higher,
+  path,
+  isUsed,
+}: {
+  origin: SettingOrigin;
+  higher: readonly SettingOrigin[];
+  path: string;
+  isUsed: boolean;
+}) {
   const own = pathOf(origin) ?? path;
   const rivals = higher.map((one) => pathOf(one) ?? path).filter((other) => areRelated(own, other));
-  if (rivals.length === 0) return <Badge tone="good">wins</Badge>;
+  if (rivals.length === 0) return isUsed ? <Badge tone="good">wins</Badge> : null;
   const isObject = typeof origin.value === 'object' && origin.value !== null && !Array.isArray(origin.value);
   return <Muted>{isObject ? 'merged with those above' : 'overridden'}</Muted>;
 }
 
+/** Returns the path that a value is stored under, which may be a parent or a child of the shown one. */
 function pathOf({ key, revision }: SettingOrigin): string | undefined {
   return revision === null ? undefined : key?.split('/').at(-1);
 }
@@ -416,7 +439,7 @@ function Past({ target, path, history }: { target: Target; path?: string; histor
 }
 
 function Reveal({ target, path }: { target: Target; path: string }) {
-  const [secret, setSecret] = useState<ShownValue>();
+  const [secret, setSecret] = useState<EffectiveSetting>();
   if (!useCanWrite()) return null;
   const toggle = () => (secret ? setSecret(undefined) : call('settings.reveal', { target, path }).then(setSecret, tellError));
   return (
@@ -430,7 +453,13 @@ function Reveal({ target, path }: { target: Target; path: string }) {
     >
       {secret && (
         <div class="body">
-          {secret.hidden === null ? <Code text={textOf(secret.value)} label="secret" /> : 'Only the process knows this value.'}
+          {secret.kept.length > 0 ? (
+            <InUse setting={secret} charactersMax={Infinity} />
+          ) : secret.hidden === null ? (
+            <Code text={textOf(secret.value)} label="secret" />
+          ) : (
+            'Only the process knows this value.'
+          )}
         </div>
       )}
     </Card>
@@ -441,8 +470,58 @@ function Origin({ origin: { layer, revision, refusedBy } }: { origin: SettingOri
   return (
     <>
       <Badge tone={revision === null ? 'plain' : 'info'}>{layerNames[layer]}</Badge>{' '}
-      {refusedBy > 0 && <Badge tone="critical">refused by {refusedBy}</Badge>}
+      {refusedBy > 0 && <Badge tone="warning">not used by {refusedBy}</Badge>}
     </>
+  );
+}
+
+/** Shows the value of the layers, or the values that processes keep in its place. */
+function InUse({ setting, charactersMax = 120 }: { setting: Omit<EffectiveSetting, 'path' | 'origins'>; charactersMax?: number }) {
+  if (setting.kept.length === 0) return <Value shown={setting} />;
+  return (
+    <>
+      {setting.kept.map((kept, at) => (
+        <div key={at}>
+          {kept.layer === null ? (
+            <Muted>{kept.whyUnknown ? 'unknown' : 'not set'}</Muted>
+          ) : (
+            <Value shown={kept} charactersMax={charactersMax} />
+          )}{' '}
+          in {count(kept.processes, 'process', 'processes')}
+          <Detail>
+            <Badge tone={kept.state === 'refused' ? 'critical' : 'warning'}>{kept.state === 'refused' ? 'refused' : 'waits'}</Badge>{' '}
+            {kept.isRemoval
+              ? 'its removal'
+              : setting.hidden
+                ? 'its change'
+                : `the change to ${cut(JSON.stringify(setting.value), charactersMax)}`}
+          </Detail>
+          {kept.whyUnknown && <Detail>{sentence(kept.whyUnknown)}</Detail>}
+        </div>
+      ))}
+    </>
+  );
+}
+
+function Blockers({ blockers }: { blockers: readonly SettingBlocker[] }) {
+  if (blockers.length === 0) return null;
+  return (
+    <Notice tone="critical">
+      <strong>All changes wait in the processes that refuse a setting.</strong> Correct or remove it, or undo its change, and the others
+      arrive with that.
+      <ul>
+        {blockers.map(({ path, reason, processes, total, environment, service, instance }, at) => {
+          const names = { environment, service, instance: instance ?? undefined };
+          return (
+            <li key={at}>
+              <a href={linkTo('settings', { ...names, path: path || undefined })}>{path || 'All settings'}</a>, in {number(processes)} of{' '}
+              {count(total, 'process', 'processes')} of {titleOf({ ...names, layer: instance === null ? 'service' : 'instance' })}:{' '}
+              {cut(reason, 400)}
+            </li>
+          );
+        })}
+      </ul>
+    </Notice>
   );
 }
 
