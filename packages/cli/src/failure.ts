@@ -18,7 +18,7 @@ export const exitCodes = {
   unfinished: {
     code: 12,
     meaning:
-      '`--wait`: the change was refused, the run has failed, or either is not done. `--stages`: a stage has failed, or the trial was aborted',
+      '`config`, `changes undo`: the change is stored, but waits for the correction of another setting. `--wait`: the change was refused, the run has failed, or either is not done. `--stages`: a stage has failed, or the trial was aborted',
   },
   differs: { code: 13, meaning: '`import --dry-run --exit-code`: the file differs from the store' },
   taken: { code: 75, meaning: '`lock`, `lead`, `once`: another process kept the turn, so the program was not started' },
@@ -60,6 +60,22 @@ export class Misspelling extends Failure {
 export class Unreachable extends Failure {
   constructor(address: string, cause: string) {
     super('unavailable', `cannot reach the store at ${address}: ${cause}`);
+  }
+}
+
+/** Change of settings that not all processes use. */
+export class Unaccepted extends Failure {
+  /** Output for `--json`. */
+  readonly result: object;
+
+  constructor(message: string, { revision, undoRevision, progress }: Facts) {
+    const isStored = revision !== '0' && undoRevision === undefined;
+    super(
+      'unfinished',
+      message,
+      ...(isStored ? [`There is no need to repeat it. To take it back: conclave changes undo ${revision}`] : []),
+    );
+    this.result = { revision, isStored, undoRevision, progress };
   }
 }
 
@@ -183,6 +199,10 @@ interface Facts {
   readonly job?: string;
   /** Reason why the check of a setting has failed, without the advice on `force`. */
   readonly refusal?: string;
+  /** Revision of a change that is not accepted, that of its undo, and the answers of the processes. */
+  readonly revision?: string;
+  readonly undoRevision?: string;
+  readonly progress?: object;
 }
 
 function translated(message: string, wording: Wording = [...optionNames, ...phrases]): string {
@@ -243,7 +263,7 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
       `the store did not confirm the change: ${message}`,
       'It may have been made. Look before you repeat it.',
     );
-  if (code === 'not-accepted') return new Failure('unfinished', original);
+  if (code === 'not-accepted') return new Unaccepted(original, facts);
   if (code === 'cancelled' || name === 'AbortError') return new Interruption();
   if (outcome === undefined || code === undefined) return new Failure('failed', message);
   if (code === 'unavailable')

@@ -2,7 +2,7 @@ import { constants } from 'node:os';
 import { isChange } from './command.ts';
 import { namesStore } from './connection.ts';
 import { Context } from './context.ts';
-import { exitCodes, Failure, failureOf, Interruption, Misspelling, Unreachable, withoutSecrets } from './failure.ts';
+import { exitCodes, Failure, failureOf, Interruption, Misspelling, Unaccepted, Unreachable, withoutSecrets } from './failure.ts';
 import { plainHelp } from './help.ts';
 import { line } from './output/layout.ts';
 import { type Host, Terminal } from './output/terminal.ts';
@@ -20,6 +20,7 @@ export async function run(words: readonly string[], host: Host): Promise<number>
     const failure = failureOf(error, cli?.address);
     const { message, hints, kind } =
       failure.kind === 'not-found' && doubt !== undefined && !(failure instanceof Misspelling) ? new Failure('not-found', doubt) : failure;
+    if (failure instanceof Unaccepted && cli?.options.json === true) terminal.printJson(failure.result);
     // Only a command that has connected can quote stored text.
     const shown = cli?.address === undefined ? message : (await cli.forPeople({ code: kind, message })).message;
     terminal.say(

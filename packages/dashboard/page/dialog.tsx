@@ -1,8 +1,8 @@
 /** Dialogs that confirm a change, and the message that follows it. */
 
-import type { Changed } from '@conclave/recipes/operations';
 import type { ComponentChildren, TargetedFocusEvent, TargetedKeyboardEvent, TargetedMouseEvent, VNode } from 'preact';
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import type { StoredChange } from '../src/calls.ts';
 import { call, session, useIsAway } from './connection.ts';
 import { sentence } from './format.ts';
 import { Notice } from './parts.tsx';
@@ -25,7 +25,7 @@ let focusPlaces: readonly (Element | null | undefined)[] = [];
 addEventListener('hashchange', () => {
   shownDialog.set(undefined);
   // Hides the toast, because on another screen its Undo button would seem to undo something else.
-  if (!toast.value?.isError && !toast.value?.isPending) toast.set(undefined);
+  if (toast.value?.undo || (!toast.value?.isError && !toast.value?.isPending)) toast.set(undefined);
 });
 
 /**
@@ -106,7 +106,7 @@ interface DialogProps<Result> {
   readonly children?: ComponentChildren;
 }
 
-export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Result>) {
+export function Dialog<Result extends Partial<StoredChange>>(props: DialogProps<Result>) {
   const { title, verb, done, isDangerous, isBlocked, journal = 'undoable', run, children } = props;
   const element = useRef<HTMLDialogElement>(null);
   const isAway = useIsAway();
@@ -135,13 +135,11 @@ export function Dialog<Result extends Partial<Changed>>(props: DialogProps<Resul
     setError(undefined);
     try {
       const result = await run(reason).finally(() => (isSent.current = false));
-      const { revision } = result;
       element.current?.close();
-      say(
-        revision === '0'
-          ? { text: 'Nothing to change: it was already in that state.' }
-          : { text: typeof done === 'string' ? done : done(result), undo: journal === 'undoable' ? revision : undefined },
-      );
+      tellDone(result, {
+        text: typeof done === 'string' ? done : done(result),
+        undo: journal === 'undoable' ? result.revision : undefined,
+      });
     } catch (caught) {
       if (element.current?.open) setError(caught as Error);
       else tellError(caught);
@@ -302,6 +300,11 @@ export function Choice(props: {
   );
 }
 
+function tellDone({ revision, waiting }: Partial<StoredChange>, done: Toast): void {
+  if (revision === '0') say({ text: 'Nothing to change: it was already in that state.' });
+  else say(waiting === undefined ? done : { ...done, text: sentence(waiting.message), isError: true });
+}
+
 export function tellError(error: unknown): void {
   say({ text: sentence((error as Error).message), isError: true });
 }
@@ -323,7 +326,7 @@ export function Overlays() {
   const canWrite = useCanWrite();
   const undo = (revision: string): void => {
     toast.set(undefined);
-    call('changes.undo', { revision }).then(() => say({ text: 'The change was undone.' }), tellError);
+    call('changes.undo', { revision }).then((result) => tellDone(result, { text: 'The change was undone.' }), tellError);
   };
   return (
     <>

@@ -1,6 +1,7 @@
 import type { FlagDefinition, RolloutOptions } from '@conclave/recipes';
 import type { IntendedFlagChange } from '@conclave/recipes/internal';
 import type {
+  Changed,
   ChangeOptions,
   EffectiveSetting,
   FlagRule,
@@ -11,7 +12,7 @@ import type {
   TrialOptions,
 } from '@conclave/recipes/operations';
 import { isConclaveError, type Key } from '@conclave/sdk';
-import { badRequest, Refusal, refusalOf } from './refusal.ts';
+import { badRequest, type Failure, Refusal, refusalOf } from './refusal.ts';
 import { planView } from './views/trials.ts';
 
 /** Request of the page that has one answer. The operations validate its arguments. */
@@ -27,6 +28,12 @@ interface Call<Arguments, Result> {
 export interface Lasting<Result> {
   readonly result: Result;
   readonly ended: Promise<unknown>;
+}
+
+/** Change that the store has. */
+export interface StoredChange extends Changed {
+  /** Set if the processes do not use it yet. */
+  readonly waiting?: Failure;
 }
 
 interface Named {
@@ -156,9 +163,11 @@ export const calls = {
   ),
   'settings.reveal': write((ops, { target, path }: Setting) => ops.config.why(target, path, { reveal: true })),
   'settings.set': write((ops, { target, path, text, secret, ifRevision }: NewSetting, by) =>
-    ops.config.set(target, path, text, { isText: true, secret, ifRevision, ...by }),
+    stored(ops.config.set(target, path, text, { isText: true, secret, ifRevision, ...by })),
   ),
-  'settings.unset': write((ops, { target, path, ifRevision }: Setting & Seen, by) => ops.config.unset(target, path, { ifRevision, ...by })),
+  'settings.unset': write((ops, { target, path, ifRevision }: Setting & Seen, by) =>
+    stored(ops.config.unset(target, path, { ifRevision, ...by })),
+  ),
   // A plan tells whether a value equals a secret, so it needs the right to write.
   'trials.plan': write(async (ops, given: NewTrial) => {
     try {
@@ -224,7 +233,7 @@ export const calls = {
   'flags.remove': write((ops, { project, name, ifRevision, ifKilled }: SeenFlag, by) =>
     ops.flags.remove(project, name, { ifRevision, ifKilled, ...by }),
   ),
-  'changes.undo': write((ops, { revision }: { revision: string }, by) => ops.changes.undo(revision, by)),
+  'changes.undo': write((ops, { revision }: { revision: string }, by) => stored(ops.changes.undo(revision, by))),
   'keys.deleted': read((ops, name: KeyName, { signal }) => ops.keys.deleted(keyOf(name), { signal })),
   'keys.reveal': write((ops, name: KeyName) => ops.keys.history(keyOf(name), { reveal: true, sinceCreation: true })),
   'keys.put': write((ops, given: KeyName & Seen & { value: string }) =>
@@ -239,6 +248,14 @@ export const calls = {
   ),
   'keys.undelete': write((ops, given: KeyName & Seen) => ops.keys.undelete(keyOf(given), { ifRevision: given.ifRevision })),
 };
+
+/** Resolves also for a change of settings that waits. As a failure, it would invite a retry. */
+function stored(change: Promise<Changed>): Promise<StoredChange> {
+  return change.catch((error: unknown) => {
+    if (!isConclaveError(error, 'not-accepted')) throw error;
+    return { revision: `${error.details?.['revision']}`, waiting: { code: error.code, message: error.message } };
+  });
+}
 
 /** Names each option, so that a request cannot pass another, such as `force` or `check`. */
 function trialOf({ path, text, secret, ifRevision, stages, soakMs }: NewTrial): [Record<string, string>, TrialOptions] {

@@ -31,6 +31,33 @@ onEveryTarget('settings that wait', (target) => {
     expect((await run('config why cart db.password --reveal')).stdout).toContain('"hunter2" in 1 process');
   });
 
+  test.each([
+    ['config set cart db.password hunter3', 'hunter3'],
+    ['config set cart db.password hunter3 --wait', 'hunter3'],
+    ['config unset cart db.password', ''],
+    ['config import cart - --yes --overwrite', 'hunter3'],
+    ['config import cart - --yes --overwrite --wait', 'hunter3'],
+    ['changes undo REVISION --yes', ''],
+  ])('"%s" says that its change is stored and waits, which then arrives with the correction', async (line, password) => {
+    const settings = await refuse();
+    const key = 'conclave/config/1/service/prod/cart/db.password';
+    const words = line.replace('REVISION', `${(await target.namespace.get(key))?.modRevision}`);
+    const { code, stdout, stderr } = await run(`${words} --json`, 'db: { password: hunter3 }');
+    const { revision, ...result } = JSON.parse(stdout);
+    expect([code, result]).toMatchObject([12, { isStored: true, progress: { refused: 1 } }]);
+    expect(stderr).toMatch(/http.timeoutMs: unlucky. Correct or delete the invalid setting/);
+    expect(stderr).toContain(`There is no need to repeat it. To take it back: conclave changes undo ${revision}`);
+    expect(settings.value.db.password).toBe('hunter2');
+    expect((await run('config set cart http.timeoutMs 900')).code).toBe(0);
+    expect(settings.value.db.password).toBe(password);
+  });
+
+  test('a change that waits still says what it has deleted', async () => {
+    await refuse();
+    const { stderr } = await run('config set cart db {} --force');
+    expect(stderr).toMatch(/It has deleted db.password.*the change is stored as revision \d+, but waits/s);
+  });
+
   test('why explains a removal from the shared layer that waits, although no layer has the path', async () => {
     await run('config set shared db.password hunter3');
     await refuse('shared');

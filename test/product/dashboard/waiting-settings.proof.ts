@@ -76,3 +76,25 @@ test.each([
   await page.getByText('wins', { exact: true }).waitFor();
   expect(await notice.count()).toBe(0);
 });
+
+test('a change that waits closes its dialog, and says that it is stored', async () => {
+  const { fleet } = await refuseIn('three');
+  const toast = page.locator('.toast');
+  await show(page, 'settings?service=cart&environment=three');
+  await button('Edit banner').click();
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('later');
+  await button('Save', dialog).click();
+  await see(toast, /The change is stored as revision \d+, but waits.*limit: <b>unlucky<\/b>/);
+  expect(await dialog.count()).toBe(0);
+  await see(row('banner'), 'the change to "later"');
+  await button('Undo', toast).click();
+  await see(row('banner'), /^"sale"$/);
+  await see(toast, 'but waits');
+  await show(page, 'settings?service=cart&environment=three&path=banner');
+  await button('Remove from the layer service').click();
+  await button('Remove', dialog).click();
+  await dialog.waitFor({ state: 'detached' });
+  await see(toast, 'but waits');
+  await ops.config.set({ service: 'cart', environment: 'three' }, 'limit', 60);
+  expect(fleet.map(({ value }) => value.banner)).toEqual(['hello', 'hello']);
+});

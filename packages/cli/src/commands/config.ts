@@ -1,4 +1,5 @@
 import type { HistoryOptions, SettingChanged, SettingsNames, SettingsProgress } from '@conclave/recipes/operations';
+import type { ConclaveError } from '@conclave/sdk';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { exitCodes, Failure, missingValue, nearest } from '../failure.ts';
@@ -128,6 +129,7 @@ const set: Command<Edit & { value?: string; file?: string }> = {
     'The schema decides whether 500 is a number or a text. Lists and objects are JSON. If the service has reported no schema, the change is written with a warning.',
     'A value replaces everything below its path, but deletes a secret there only with --force.',
     'Without a value, it is read from the standard input, or from a hidden prompt.',
+    'While a process refuses a setting, this waits for the processes. If the change waits too, it stays in the store, and the exit code is 12. With --json, the output then has revision, isStored and progress. The same holds for unset, undo and import.',
     ...trialDetails,
   ],
   examples: [
@@ -208,7 +210,9 @@ const abort: Command<Layer> = {
 const progress: Command<Layer & { revision?: string; wait?: boolean }> = {
   name: 'progress',
   summary: 'Show how many processes have taken a change, and why others refuse it',
-  details: ['A process is counted from 5 s after its start, unless it has report: false.'],
+  details: [
+    'A process is counted unless it has report: false. One that refuses a setting also counts as refusing each later change, which waits.',
+  ],
   examples: [['Has the fleet taken my change?', 'conclave config progress cart']],
   arguments: { ...serviceArgument, '[revision]': { help: 'Revision of a change. Default: the current settings', parse: parseRevision } },
   options: { ...layerOptions, ...waitOption, ...watchOption },
@@ -285,7 +289,7 @@ const importFile: Command<Layer & ImportInput & StageInput> = {
   summary: 'Write the settings of a YAML or JSON file to a layer, as one change',
   details: [
     'It checks the file against the schema of the service, shows the old and new values, and asks. "conclave config undo" takes the whole import back.',
-    'With --wait, it checks the unchanged settings too, and takes back a change that all processes refuse. If no process reports, it warns and prunes nothing.',
+    'With --wait, it checks the unchanged settings too, and takes back a change that all processes refuse, unless one refused a setting before. If no process reports, it warns and prunes nothing.',
     '--stages and its options work as for "conclave config set", for up to 50 settings that change.',
   ],
   examples: [
@@ -420,14 +424,17 @@ async function edit(input: Edit, value: string | undefined, cli: Context): Promi
   if (cli.options.dryRun === true) return await showDryRun(input, { target, value }, cli);
   const preview = await previewOf({ subject, setting: [path, value], secret }, cli);
   const options = { force, ifRevision, ...cli.change };
-  const changed = await (value === undefined
-    ? config.unset(target, path, options)
-    : config.set(target, path, value, { ...options, secret, isText: true }));
+  const deleted = preview && deletedWithin(path, preview);
+  const writing =
+    value === undefined ? config.unset(target, path, options) : config.set(target, path, value, { ...options, secret, isText: true });
+  const changed = await writing.catch((error: ConclaveError) => {
+    if (error.code === 'not-accepted' && deleted) cli.terminal.say(`It has deleted ${deleted}.`);
+    throw error;
+  });
   const done =
     value === undefined
       ? outcome(changed, `Removed ${path} from ${subject}`, `${subject} does not set ${path}`)
       : outcome(changed, `Set ${path} in ${subject}`, `${path} has this value already`);
-  const deleted = preview && deletedWithin(path, preview);
   if (cli.options.json !== true) cli.terminal.print([done, Boolean(deleted) && `It has deleted ${deleted}.`]);
   if (preview !== undefined) warnOfFailedTrial(preview, cli);
   await tellEffect(changed, { target, path, isSet: value !== undefined }, cli);

@@ -137,7 +137,7 @@ export function explanation(setting: SettingExplanation): View {
 
 /** Lists only the processes that have not accepted, or have something to say. */
 export function progressTable({ total, accepted, refused, lagging, isComplete, processes }: SettingsProgress): View {
-  if (total === 0) return none('No process reports. A service does so from 5 s after its start, unless it has report: false.');
+  if (total === 0) return none('No process reports. A running service does so, unless it has report: false.');
   const rest = [refused > 0 ? `, ${refused} refused` : '', lagging > 0 ? `, ${lagging} not seen yet` : ''];
   const rows = processes
     .filter(({ state, issues }) => state !== 'accepted' || issues.length > 0)

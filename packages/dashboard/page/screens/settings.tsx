@@ -554,7 +554,7 @@ function Progress({ target }: { target: Target }) {
               label="Processes"
               rows={list.rows}
               idOf={({ environment, service, id }) => JSON.stringify([environment, service, id])}
-              empty="No process reports. From 5 s after its start, a process says here whether it has accepted a change."
+              empty="No process reports. A running process says here whether it has accepted a change."
               columns={[
                 { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
                 {
