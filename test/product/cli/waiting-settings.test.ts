@@ -58,6 +58,16 @@ onEveryTarget('settings that wait', (target) => {
     expect(stderr).toMatch(/It has deleted db.password.*the change is stored as revision \d+, but waits/s);
   });
 
+  test('the progress of a change has only the reasons that concern it', async () => {
+    await cartSettings(await processOn(target));
+    expect((await run('config set cart retired 1 --force --wait')).stdout).toMatch(/accepted +retired: the schema has no name/);
+    const { revision } = JSON.parse((await run('config set cart db.password hunter2 --wait --json')).stdout);
+    await run('config set cart http.timeoutMs 13 --wait');
+    const { stdout } = await run(`config progress cart ${revision}`);
+    expect(stdout).toMatch(/Accepted by 1 of 1 process\.\n$/);
+    expect((await run('config progress cart')).stdout).toMatch(/refused +http.timeoutMs: unlucky; retired/);
+  });
+
   test('why explains a removal from the shared layer that waits, although no layer has the path', async () => {
     await run('config set shared db.password hunter3');
     await refuse('shared');

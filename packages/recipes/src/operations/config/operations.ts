@@ -1,10 +1,10 @@
 import type { Feed, KeyValue, RequestOptions } from '@conclave/sdk';
 import { withCaller } from '@conclave/sdk/internal';
-import { reportPrefixes } from '../../config/reports/report.ts';
+import { reportPrefixes, type SettingIssue } from '../../config/reports/report.ts';
 import { seenAt } from '../../config/storage/conflicts.ts';
-import { byKey, Layout, locate, namesOf, prefixBelow, prefixesAround, subjectOf } from '../../config/storage/layout.ts';
+import { byKey, Layout, locate, namesOf, pathIn, prefixBelow, prefixesAround, subjectOf } from '../../config/storage/layout.ts';
 import { secretsAmong } from '../../config/storage/secrets.ts';
-import type { StoredLayer } from '../../config/values/setting.ts';
+import { areRelated, type StoredLayer } from '../../config/values/setting.ts';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import {
@@ -91,7 +91,7 @@ export interface SettingsImportOptions extends SettingsFileOptions, ChangeOption
 }
 
 export interface ProgressOptions {
-  /** Revision of a change that affects the target. Default: the current content of the layers. */
+  /** Revision of a change that affects the target. The `issues` of the answer then concern only it. Default: the current content of the layers. */
   readonly revision?: RevisionLike | undefined;
 }
 
@@ -437,11 +437,14 @@ export class ConfigOperations {
     const place = toPlace(target);
     const change = changeIn(options);
     return this.#query(target, options, progressPrefixes(place), async (kvs, problems, isFirst) => {
-      if (isFirst && change !== undefined) {
-        const isInLayers = kvs.some(({ key, modRevision }) => modRevision === change && locate(key) !== undefined);
-        if (!isInLayers) await assertAffected(this.#operator.client, place, change, options);
-      }
-      return progressOf(kvs, problems, place, change);
+      const progress = progressOf(kvs, problems, place, change);
+      if (change === undefined) return progress;
+      const written = kvs.flatMap(({ key, modRevision }) => (modRevision === change ? (locate(key)?.rest ?? []) : [])).map(pathIn);
+      if (isFirst && written.length === 0) await assertAffected(this.#operator.client, place, change, options);
+      // A process also reports the other settings that it does not use, which would seem to be faults of this change.
+      const isOwn = ({ path }: SettingIssue): boolean => written.some((one) => areRelated(one, pathIn(path)));
+      const processes = progress.processes.map((one) => (one.state === 'refused' ? one : { ...one, issues: one.issues.filter(isOwn) }));
+      return { ...progress, processes };
     });
   }
 
