@@ -72,8 +72,20 @@ export function SettingInput({ field, text, isSecret, onChange }: InputProps) {
 
 /** Returns the text that the field shows for a value. */
 export function inputOf(field: SettingField | undefined, value: unknown): string {
-  const isJson = field !== undefined && (field.kind === 'json' || choicesOf(field) !== undefined);
-  return typeof value === 'string' && !isJson ? value : JSON.stringify(value);
+  if (typeof value !== 'string') return JSON.stringify(value);
+  // Without a schema, only quotes tell the text "500" from the number.
+  const isJson = field === undefined ? meaningOf(value) !== value : field.kind === 'json' || choicesOf(field) !== undefined;
+  return isJson ? JSON.stringify(value) : value;
+}
+
+/** Returns the value that a stored text stands for. */
+export function meaningOf(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    // A text needs no quotes.
+    return text;
+  }
 }
 
 /** Returns the text to store. In quotes, a text such as `null` or an empty one stays a text. */

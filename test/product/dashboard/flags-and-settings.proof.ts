@@ -199,6 +199,38 @@ test('gives each setting the field of its schema, and explains a value outside i
   await page.keyboard.press('Escape');
 });
 
+test('compares an edit with the value of the layer that it writes', async () => {
+  const diff = (): Promise<string[]> => dialog.locator('del, ins').allTextContents();
+  const stored = async (key: string) => (await client.get(`conclave/config/1/${key}`))?.value;
+  await using _mail = await config(client, 'mail', { schema, environment: 'edits', report: true });
+  await ops.config.set({ layer: 'environment', environment: 'edits' }, 'limit', 30, { force: true });
+  await client.put('conclave/config/1/service/edits/mail/limit', '"50"');
+  await client.put('conclave/config/1/service/edits/bare/limit', '"50"');
+  await show(page, 'settings?service=mail&environment=edits');
+  await see(page, 'default of the schema');
+  await button('Edit limit').click();
+  await see(dialog, '"50"');
+  expect(await diff()).toEqual(['"50"', '50']);
+  await confirm();
+  expect(await stored('service/edits/mail/limit')).toBe('50');
+  await see(page.getByRole('table', { name: 'Settings' }), /^50$/);
+  await button('Edit limit').click();
+  expect(await diff()).toEqual([]);
+  await dialog.getByLabel('Applies to').selectOption('environment');
+  expect(await diff()).toEqual(['30', '50']);
+  await dialog.getByRole('spinbutton').fill('30');
+  expect([await diff(), await button('Save').isDisabled()]).toEqual([[], true]);
+  await page.keyboard.press('Escape');
+
+  // Without a schema, the quotes tell the text from the number.
+  await show(page, 'settings?service=bare&environment=edits');
+  await button('Edit limit').click();
+  expect(await dialog.getByRole('textbox', { name: 'Value' }).inputValue()).toBe('"50"');
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('50');
+  await confirm();
+  expect(await stored('service/edits/bare/limit')).toBe('50');
+});
+
 test('tries a setting in stages, and shows how each trial ends', async () => {
   const verify = ({ limit }: { limit: number }): void => {
     if (limit === 13) throw new Error('<b>unlucky</b>');

@@ -18,7 +18,7 @@ import { History } from '../history.tsx';
 import { Author, Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, linkWith, type Parameters, usePlace } from '../place.ts';
 import type { Screen } from '../screen.ts';
-import { faultOf, inputOf, SettingInput, storedOf } from '../setting-input.tsx';
+import { faultOf, inputOf, meaningOf, SettingInput, storedOf } from '../setting-input.tsx';
 import { Pager, Search, Table, useWindow } from '../table.tsx';
 import { defaultStaging, optionsOf, Plan, planOf, StagingFields, Trial } from '../trial.tsx';
 
@@ -603,8 +603,8 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   const [winner] = setting?.origins ?? [];
   const [path, setPath] = useState(setting?.path ?? '');
   const field = fields.find((one) => one.path === path);
-  const old = setting === undefined || setting.hidden !== null || winner === undefined ? null : inputOf(field, setting.value);
-  const [input, setInput] = useState(old ?? '');
+  const initial = setting === undefined || setting.hidden !== null || winner === undefined ? null : inputOf(field, setting.value);
+  const [input, setInput] = useState(initial ?? '');
   const [layer, setLayer] = useState(shown.layer);
   const [secret, setSecret] = useState(false);
   const [isEmptyMeant, setEmptyMeant] = useState(false);
@@ -613,10 +613,14 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   const target = { ...shown, layer };
   // Without a value to show, the field begins empty, which therefore cannot stand for an empty text by itself.
   const offersEmpty =
-    path !== '' && old === null && input === '' && (field === undefined || field.kind === 'text' || field.kind === 'json');
+    path !== '' && initial === null && input === '' && (field === undefined || field.kind === 'text' || field.kind === 'json');
   const isEmpty = offersEmpty && isEmptyMeant;
   const text = isEmpty ? '""' : storedOf(field, input);
-  const isChanged = path !== '' && (old === null ? input !== '' || isEmpty : input !== old || layer !== winner?.layer);
+  // The edit replaces the value of its layer, which may not be the one that wins. An object can have several keys there.
+  const own = setting?.origins.filter((one) => one.layer === layer) ?? [];
+  const old = own.length === 1 && own[0]?.hidden === null ? own[0].value : undefined;
+  const value = meaningOf(text);
+  const isChanged = path !== '' && (initial !== null || input !== '' || isEmpty) && JSON.stringify(value) !== JSON.stringify(old);
   const fault = isChanged ? faultOf(field, input) : undefined;
   const check = useCheck(isChanged && fault === undefined ? { target, path, text, secret } : undefined, verdictOn);
   // The field stays masked while the next check is under way.
@@ -624,7 +628,8 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   if (check?.edits.some(({ name, hidden }) => name === path && hidden === 'secret')) hiddenPath.current = path;
   const isSecret = secret || setting?.hidden === 'secret' || hiddenPath.current === path;
   // Only the check knows whether a path without a value is secret.
-  const showsDiff = !isSecret && !setting?.hidden && (old !== null || check?.edits !== undefined);
+  const showsDiff = !isSecret && (own.length === 0 || old !== undefined) && (initial !== null || check !== undefined);
+  const oldInput = typeof old === typeof value ? inputOf(field, old) : JSON.stringify(old);
   const change = { target, path, text, secret, ifRevision };
   const isReady = isChanged && fault === undefined && check?.isValid !== false;
   const isStaged = layer === 'service' && pace === 'stages';
@@ -671,8 +676,8 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
           Secret: hide the value here and keep it out of the journal
         </label>
       )}
-      {isChanged && !fault && old !== input && showsDiff && (
-        <Diff old={setting ? old : (check?.edits.find(({ name }) => name === path)?.old ?? null)} value={input} />
+      {isChanged && !fault && showsDiff && (
+        <Diff old={oldInput ?? check?.edits.find(({ name }) => name === path)?.old ?? null} value={input} />
       )}
       {layer === 'service' && <Choice label="Rollout" value={pace} options={paces} onChange={setPace} />}
       {isStaged && <StagingFields staging={staging} onChange={setStaging} />}
