@@ -153,11 +153,11 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
     expect(cart?.settings.state.issues).toEqual([]);
   }
 
-  // A wrong type for a new setting, its correction, and the revert of both.
+  // A wrong type for a new setting, which stops the deploy, its correction, and the revert of both.
   const earlierShape = shape;
   shape = { ...shape, retries: z.number().default(1) };
   edit(settingsFile, 'limit: 30', 'limit: 30\nretries: many');
-  expect(await shell.run(pipeline, 2)).toContain('line 3: retries: expected number');
+  await expect(shell.run(pipeline)).rejects.toThrow(/has no valid settings.*retries .*expected number/);
   edit(settingsFile, 'many', '3');
   await shell.run(pipeline);
   expect(cart?.settings.value).toMatchObject({ retries: 3 });
@@ -388,7 +388,7 @@ test.runIf(systemHas('posix'))('a month with incidents needs no option for safet
   await using second = await startNew();
   expect(second.conclave.settings.value).toEqual({ limit: 5, host: 'db.example', login: 'hunter2' });
   vi.stubEnv('CART_HOST', '');
-  await expect(startNew()).rejects.toThrow('host (CART_HOST): the variable is empty');
+  await expect(startNew()).rejects.toThrow('the variable CART_HOST is empty');
   vi.unstubAllEnvs();
 
   // In an outage, the service stays ready on its last values. Afterwards it follows the pipeline again.
