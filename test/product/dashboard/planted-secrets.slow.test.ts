@@ -1,11 +1,14 @@
 // Marks a secret in each way, lets the service quote it, and searches everything that a read-only person can get.
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { dashboard } from '@conclave/dashboard';
-import { config } from '@conclave/recipes';
+import { startWebhook } from '@conclave/dashboard/internal';
+import { type ConfigOptions, config } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { captureWarnings, eventually } from '@conclave/testkit';
-import { expect, onTestFinished, test } from 'vitest';
+import { captureWarnings, eventually, ScratchDir } from '@conclave/testkit';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { z } from 'zod';
 import { calls } from '../../../packages/dashboard/src/calls.ts';
 import { feeds } from '../../../packages/dashboard/src/feeds.ts';
@@ -16,15 +19,24 @@ const target = { layer: 'service', environment: 'default', service: 'cart' } as 
 const planted = 'hunter2';
 /** Longer than the reason of a failure, which is cut. */
 const secret = `${planted}-${'x'.repeat(600)}`;
+const copies = 'conclave/last-good/1/';
 const stages = { stages: [1], soakMs: 0 };
 
-async function shopWith(path: string, options: { secret?: ['login'] } = {}) {
+async function shopWith(path: string, options: Partial<ConfigOptions> = {}) {
   const warnings = captureWarnings();
   const server = await startServer({ listen: '127.0.0.1:0' });
   const url = server.endpoints[0] ?? '';
   const client = await connect(url);
   const board = dashboard(client, { token, readOnly: true });
+  const posted: string[] = [];
+  const fetching = vi.spyOn(globalThis, 'fetch').mockImplementation(async (_, init) => {
+    posted.push(init?.body as string);
+    return new Response();
+  });
+  const stopWebhook = await startWebhook(client, { url: 'https://chat.example/hook', name: 'shop' });
   onTestFinished(async () => {
+    await stopWebhook();
+    fetching.mockRestore();
     board.close();
     await client.close();
     await server.close();
@@ -37,7 +49,7 @@ async function shopWith(path: string, options: { secret?: ['login'] } = {}) {
   const verify = (settings: z.infer<typeof schema>): void => {
     if (settings.limit === 2 || Object(settings)[path].endsWith('wrong')) throw new Error(`no entry for ${Object(settings)[path]}`);
   };
-  await config(client, 'cart', { schema, report: true, verify, ...options });
+  await config(client, 'cart', { schema, report: true, verify, ...options } as ConfigOptions<typeof schema>);
   const ops = operations(client, { by: 'ada' });
   await eventually('the process reports', async () => (await ops.config.progress(target)).total === 1);
 
@@ -83,12 +95,15 @@ async function shopWith(path: string, options: { secret?: ['login'] } = {}) {
       `config why cart ${path}`,
     ];
     lines.push('config history cart', 'config progress cart', 'config export cart', 'get --prefix conclave/');
+    lines.push('config show shared', 'leases', `tree ${copies}`);
+    for (const { key } of kvs.filter((one) => one.key.startsWith(copies)))
+      lines.push(`get ${key}`, `history ${key}`, `put ${key} other --dry-run`, `del ${key} --dry-run`);
     for (const line of lines.flatMap((one) => [one, `${one} --json`])) {
       const { stdout, stderr, code } = await inProcess(line.split(' '), { url }).ended;
       expect(code, `usage of ${line}: ${stderr}`).not.toBe(2);
       found.set(`conclave ${line}`, stdout + stderr);
     }
-    return found;
+    return found.set('webhook', posted.join());
   }
 
   /** Returns all versions of the reports and of the journal. */
@@ -102,14 +117,23 @@ async function shopWith(path: string, options: { secret?: ['login'] } = {}) {
   }
 
   const set = async (name: string, value: unknown, own: { secret?: boolean } = {}) => {
-    const { revision } = await ops.config.set(target, name, value, own);
+    const { revision } = await ops.config.set(target, name, value, own).catch((error) => {
+      expect(error).toMatchObject({ code: 'not-accepted', message: expect.not.stringContaining(planted) });
+      return error.details;
+    });
     return await ops.config.wait(target, { revision });
   };
   const tried = async (settings: Record<string, unknown>, own: object = {}): Promise<string> => {
     const trial = await ops.trials.start(target, settings, { ...stages, ...own });
     return await trial.result.then(JSON.stringify, (error: Error) => error.message);
   };
-  return { client, ops, set, tried, everything, stored, warnings };
+  /** Resolves with the last good copy, once it has a text. */
+  const copyWith = async (text: string): Promise<string> => {
+    const read = async (): Promise<string> => (await client.list(prefix(copies))).kvs[0]?.value ?? '';
+    await eventually('the copy is saved', async () => (await read()).includes(text));
+    return await read();
+  };
+  return { url, client, ops, set, tried, everything, stored, copyWith, posted, warnings };
 }
 
 const leaksIn = (found: Map<string, string>): string[] => [...found].filter(([, text]) => text.includes(planted)).map(([way]) => way);
@@ -129,11 +153,34 @@ test.each([
   ends.push(await shop.tried({ [path]: `${planted}-wrong` }), await shop.tried({ [path]: `${planted}-bad` }));
   expect(ends.join()).not.toContain(planted);
   expect(await shop.set('limit', 13)).toMatchObject({ refused: 1 });
+  await shop.copyWith(secret);
+  await shop.set(path, `${planted}-next`);
+  await eventually('the webhook has posted the changes', () => shop.posted.join().includes('set setting limit'));
   const found = await shop.everything();
   expect(found.get('feed changes')).toContain('no entry for');
+  expect(found.get(`conclave config why cart ${path}`)).toContain('(secret) in 1 process');
+  expect(found.get('conclave get --prefix conclave/')).toContain(copies);
   expect(leaksIn(found)).toEqual([]);
   expect(leaksIn(await shop.stored())).toEqual([]);
   expect(JSON.stringify(shop.warnings.all)).not.toContain(planted);
+});
+
+test('the last good copy is masked even without a secret, and has no value of a file, a variable or a secret file', async () => {
+  using dir = new ScratchDir('planted');
+  const file = join(dir.path, 'cart.json');
+  const mounted = join(dir.path, 'key');
+  writeFileSync(file, JSON.stringify({ login: `${planted}-file` }));
+  writeFileSync(mounted, `${planted}-mounted`);
+  vi.stubEnv('CART_LOGIN', `${planted}-variable`);
+  onTestFinished(() => void vi.unstubAllEnvs());
+  const shop = await shopWith('login', { file, secretFiles: { apiKey: mounted }, env: { CART_LOGIN: 'login' } });
+  await shop.set('limit', 4_711);
+  expect(await shop.copyWith('4711')).not.toContain(planted);
+  // An export has all secrets, and says so. It leaves out the copy like any key with a lease.
+  expect(await inProcess(['export'], { url: shop.url }).ended).toMatchObject({ code: 0, stdout: expect.not.stringContaining(copies) });
+  const ofCopy = [...(await shop.everything())].filter(([way]) => way.includes(copies));
+  expect(ofCopy.length).toBeGreaterThan(1);
+  expect(ofCopy.filter(([, text]) => text.includes('digest')).map(([way]) => way)).toEqual([]);
 });
 
 test('a mark that was made in another environment keeps the value out of reports', async () => {
