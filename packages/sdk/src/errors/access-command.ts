@@ -23,7 +23,7 @@ const readableKeys = /^conclave\/((services|flags|flag-changes)\/1|config\/1\/sh
 const namedKeys =
   /^conclave\/(?:(?:barrier|latch|counter|ids|queue|rate-limit|shards)\/1|semaphores\/1\/(?:places|limits)|schedule\/(?:queue|jobs|control|runs)|once\/(?:queue|done))\/([^/]+)/;
 const nodeCronKeys = /^conclave\/node-cron\/1\/([^:]+):/;
-const settingsKeys = /^conclave\/config\/1\/(environment|service|instance|secret|schema|process)\/([^/]+)\/([^/]*)/;
+const settingsKeys = /^conclave\/(config\/1\/(?:environment|service|instance|secret|schema|process)|last-good\/1)\/([^/]+)\/([^/]*)/;
 /** Names that need no quotes in a shell, and that `conclave access` accepts. */
 const plainName = /^(?!root$|conclave(\/|$)|-)[\p{L}\p{N}_@%+=,.-]+(\/[\p{L}\p{N}_@%+=,.-]+)*$/u;
 
@@ -61,8 +61,8 @@ function optionFor(service: string, { key, isWrite }: RefusedKey): string | unde
   if (registered !== undefined) return unescaped(registered) === service ? undefined : operator;
   const [, layer, environment = '', owner = ''] = settingsKeys.exec(key) ?? [];
   if (layer !== undefined) {
-    const isOwn = layer === 'environment' || unescaped(owner) === service;
-    const isAllowed = isOwn && (!isWrite || /secret|schema|process/.test(layer));
+    const isOwn = layer.endsWith('environment') || unescaped(owner) === service;
+    const isAllowed = isOwn && (!isWrite || /secret|schema|process|last-good/.test(layer));
     return isAllowed ? `--env ${unescaped(environment)}` : operator;
   }
   const name = nameIn(key);
