@@ -119,6 +119,18 @@ describe('the last good copy', () => {
   });
 });
 
+test('the value in use is never taken from a copy that lacks the last good change', async () => {
+  await start();
+  await c.advance(1_500);
+  for (const value of ['60', '"x"']) await c.run(client.put(`${layer}limit`, value));
+  const shown = new Set<unknown>();
+  for (let step = 0; step < 30; step++) {
+    await c.advance(50);
+    for (const { value } of (await c.run(operations(client).config.why('cart', 'limit'))).kept ?? []) shown.add(value);
+  }
+  expect(shown).toEqual(new Set([null, 60]));
+});
+
 describe('a failed start', () => {
   test('is a finding for ten minutes', async () => {
     await write('port', 'x');

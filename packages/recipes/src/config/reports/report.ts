@@ -35,6 +35,8 @@ export interface Refusal {
 interface KeptSettings {
   /** Revision at which the store had them; 0 if they come from the cache or a lazy start. */
   readonly revision: string;
+  /** Digest that the copy has once it holds these settings. */
+  readonly digest: string;
   /** Program whose last good copy it uses; null if there is none for a new process. */
   readonly program: string | null;
 }
@@ -223,7 +225,11 @@ function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'l
     kept:
       kept === undefined
         ? undefined
-        : { revision: toDigits(kept.revision), program: typeof kept.program === 'string' ? kept.program : null },
+        : {
+            revision: toDigits(kept.revision),
+            digest: String(kept.digest),
+            program: typeof kept.program === 'string' ? kept.program : null,
+          },
     issues: toIssues(issues),
     hasTrials: hasTrials === true,
     trial: toAnswer(trial),

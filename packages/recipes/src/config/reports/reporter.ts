@@ -4,7 +4,7 @@ import { beforeClose } from '../../core/closing.ts';
 import { processOf } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { Lifetime } from '../../core/lifetime.ts';
-import { digestOf } from '../storage/copy-record.ts';
+import { type CopyDraft, digestOf } from '../storage/copy-record.ts';
 import { authorKeyOf, Layout, prefixBelow } from '../storage/layout.ts';
 import { markIn, marksFor, secretKeyOf } from '../storage/secrets.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
@@ -45,7 +45,7 @@ export interface ReporterInit {
   readonly validator: SchemaValidator<unknown>;
   /** Returns the JSON Schema: undefined if the library gives none, and null if the user wants none. */
   jsonSchema(): JsonSchema | null | undefined;
-  readonly copy: { readonly program: string; readonly whyMissing: string | undefined };
+  readonly copy: { readonly program: string; readonly draft: CopyDraft; readonly whyMissing: string | undefined };
   readonly verify: Verify<unknown> | undefined;
   /** Set without the option `report`. The process then publishes no value, takes part in no trial, and gives up quietly. */
   readonly isBare: boolean;
@@ -182,7 +182,11 @@ export class Reporter {
       keys: active.actual.size,
       // Readers skip an entry without `isOpen`.
       refusals: this.#waitingRevisions(revision).map((one) => ({ revision: `${one}`, isOpen: true, issues: invalid })),
-      kept: active.refusal && { revision: `${active.usedRevision ?? 0}`, program: copy.whyMissing === undefined ? copy.program : null },
+      kept: active.refusal && {
+        revision: `${active.usedRevision ?? 0}`,
+        digest: copy.draft.digest,
+        program: copy.whyMissing === undefined ? copy.program : null,
+      },
       issues: this.#shown(issues),
     };
     this.#wake();

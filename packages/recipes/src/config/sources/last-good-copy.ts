@@ -2,7 +2,7 @@ import { get, isConclaveError, isRetryable, type KeyValue, key as keyOf, type Na
 import { pause, randomLeaseId, sleep, within } from '@conclave/sdk/internal';
 import { Lifetime } from '../../core/lifetime.ts';
 import { later } from '../../core/time.ts';
-import { copyIn, copyKeyOf, digestOf, draftOf } from '../storage/copy-record.ts';
+import { type CopyDraft, copyIn, copyKeyOf, digestOf, draftOf, hasDigest } from '../storage/copy-record.ts';
 import { copyPrefixOf, isAuthorKey, type Layers, prefixBelow, type Stored } from '../storage/layout.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 
@@ -63,6 +63,14 @@ export class LastGoodCopy {
     const { names, active, program } = this.#init;
     const hasOwn = (stored: Stored): boolean => [...stored.keys()].some((key) => this.#isOfInstance(key) && !isAuthorKey(key));
     return names.length > 2 && (hasOwn(active.actual) || hasOwn(active.inUse)) ? digestOf([program(), names[2]]) : program();
+  }
+
+  /** Copy of the settings in use, as it would be saved today. */
+  get draft(): CopyDraft {
+    const { client, names, active, program } = this.#init;
+    // The authors of an instance's deleted settings stay out of the copy that all instances share.
+    const stored = this.program === program() ? new Map([...active.inUse].filter(([key]) => !this.#isOfInstance(key))) : active.inUse;
+    return draftOf(names, stored, Math.floor(client.runtime.wall() / dayMs));
   }
 
   /** While the store is refused, says why a new process would find no copy that it accepts. Otherwise undefined. */
@@ -178,12 +186,10 @@ export class LastGoodCopy {
   /** Replaces the copy, unless it is newer, or has the same settings and was saved today. */
   async #save(): Promise<void> {
     const { client, names, active, program } = this.#init;
-    const { inUse, usedRevision = 0n } = active;
+    const { usedRevision = 0n } = active;
     const key = copyKeyOf(names, this.program);
     const shared = copyKeyOf(names, program());
-    // The authors of an instance's deleted settings stay out of the copy that all instances share.
-    const stored = key === shared ? new Map([...inUse].filter(([one]) => !this.#isOfInstance(one))) : inUse;
-    const draft = draftOf(names, stored, Math.floor(client.runtime.wall() / dayMs));
+    const { draft } = this;
     const last = this.#saved;
     if (last?.key === key && last.start === draft.ofDay) return;
     // The instance has lost its last setting. Its own copy would grow old.
@@ -197,7 +203,7 @@ export class LastGoodCopy {
       const old = responses[0] as KeyValue | undefined;
       const { revision = 0n } = copyIn(names, old) ?? {};
       const isOlder = revision < usedRevision;
-      if (succeeded || (!isOlder && old?.value.startsWith(draft.ofSettings) === false)) break;
+      if (succeeded || (!isOlder && old !== undefined && !hasDigest(old, draft.digest))) break;
       if (await this.#replace(key, old, draft.valueAt(isOlder ? usedRevision : revision))) break;
     }
     this.#saved = { key, start: draft.ofDay };

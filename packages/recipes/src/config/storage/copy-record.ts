@@ -31,8 +31,8 @@ export function storedInCache(names: readonly string[], text: string): Stored {
 
 /** Value of a copy, before its revision is chosen. */
 export interface CopyDraft {
-  /** Start of each value with the same settings. */
-  readonly ofSettings: string;
+  /** Digest of the settings. */
+  readonly digest: string;
   /** Start of each value with the same settings that was saved on the same day. */
   readonly ofDay: string;
   valueAt(revision: bigint): string;
@@ -40,9 +40,13 @@ export interface CopyDraft {
 
 export function draftOf(names: readonly string[], stored: Stored, day: number): CopyDraft {
   const content = cacheTextOf(names, stored);
-  const ofSettings = `{"digest":"${digestOf(content)}",`;
-  const ofDay = `${ofSettings}"day":${day},`;
-  return { ofSettings, ofDay, valueAt: (revision) => `${ofDay}"revision":"${revision}",${content.slice(1)}` };
+  const digest = digestOf(content);
+  const ofDay = `{"digest":"${digest}","day":${day},`;
+  return { digest, ofDay, valueAt: (revision) => `${ofDay}"revision":"${revision}",${content.slice(1)}` };
+}
+
+export function hasDigest({ value }: KeyValue, digest: string): boolean {
+  return value.startsWith(`{"digest":"${digest}",`);
 }
 
 /** Reads a copy. Returns undefined if it is missing or damaged. */

@@ -2,7 +2,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { KeyValue } from '@conclave/sdk';
 import type { ReportedProcess, ServiceReport } from '../../config/reports/report.ts';
-import { copyIn, copyKeyOf } from '../../config/storage/copy-record.ts';
+import { copyIn, copyKeyOf, hasDigest } from '../../config/storage/copy-record.ts';
 import { authorKeyOf, copyPrefixOf, Layout, pathIn, type Stored, signedKeyOf, withChanges } from '../../config/storage/layout.ts';
 import { areRelated, type ConfigLayer, merged, partsOf, type Setting, valueAt } from '../../config/values/setting.ts';
 import { withLocal } from './change-check.ts';
@@ -48,13 +48,13 @@ export function refusingGroupsOf(report: ServiceReport, reading: Reading): reado
     instance !== null && reading.layers.has([...report.names, instance]) ? [...report.names, instance] : report.names;
   const refusing = report.processes.filter(({ refusals }) => refusals.length > 0);
   const groups = Map.groupBy(refusing, (one) =>
-    JSON.stringify([namesOf(one), one.version, one.kept && [one.kept.program], one.refusals, one.layers]),
+    JSON.stringify([namesOf(one), one.version, one.kept && [one.kept.program, one.kept.digest], one.refusals, one.layers]),
   );
   return [...groups.values()].map((all) => {
     const process = all[0] as ReportedProcess;
     const own = process.instance === null ? report.names : [...report.names, process.instance];
     const now = reading.layers.upTo(own);
-    const copy = copyOf(process, { names: own, now }, reading);
+    const copy = copyOf(process, own, reading);
     const stored = typeof copy === 'string' ? withUnknownValues(process, own, reading.stored) : copy;
     const settings = new StoredLayers(stored).upTo(own);
     const changes = changesOf(process, { now, before: settings }, reading.stored);
@@ -64,22 +64,13 @@ export function refusingGroupsOf(report: ServiceReport, reading: Reading): reado
 }
 
 /** Returns the copy that a process uses, or the reason why that is not known. */
-function copyOf(
-  { kept }: ReportedProcess,
-  store: { names: readonly string[]; now: readonly Setting[] },
-  reading: Reading,
-): Stored | string {
-  const { names, now } = store;
+function copyOf({ kept }: ReportedProcess, names: readonly string[], reading: Reading): Stored | string {
   if (kept === undefined) return 'release 0.9.0 and earlier keep no last good copy';
   if (kept.program === null) return 'there is no last good copy';
   const key = copyKeyOf(names, kept.program);
   const kv = reading.kvs.find((one) => one.key === key);
-  const copy = copyIn(names, kv)?.stored;
   if (kv === undefined && reading.denied.some((start) => key.startsWith(start))) return `the user may not read ${copyPrefixOf(names)}`;
-  // The revision of a copy stays while its settings do, so only its keys tell whether it lacks a change that is in use.
-  const isMissing = ({ key = '', revision = 0n }: Setting): boolean =>
-    revision <= BigInt(kept.revision) && copy?.get(key)?.revision !== revision;
-  return copy === undefined || now.some(isMissing) ? 'the last good copy is not saved yet' : copy;
+  return (kv && hasDigest(kv, kept.digest) && copyIn(names, kv)?.stored) || 'the last good copy is not saved yet';
 }
 
 /** Takes back the changes that a process has reported. The author key of a deleted setting has the revision of the deletion. */
