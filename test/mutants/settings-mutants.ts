@@ -15,7 +15,7 @@ export const settingsMutants: readonly Mutant[] = [
     name: 'settings-take-a-copy-too-early',
     origin: 'planted: a process that catches up takes a copy from beyond its view',
     edits: [{ file: `${folder}/validation/decision.ts`, find: ' && copy.revision <= store.revision', replace: '' }],
-    finders: [simulated(40)],
+    finders: [{ file: `${folder}/validation/decision.test.ts` }],
   },
   {
     name: 'settings-keep-a-lost-revision',

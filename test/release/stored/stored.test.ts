@@ -204,11 +204,9 @@ describe.for(releases)('the data of %s', (version) => {
     expect(await tryLock(client, 'stock/7')).toBeDefined();
   });
 
-  reads('passes a refusal on without any process or history', '0.9.0', async ({ client }) => {
+  reads('has a lasting refusal, which the lists skip', '0.9.0', async ({ client, ops }) => {
     for (const id of await client.lease.list()) await client.lease.revoke(id);
-    await client.compact((await client.put('later', '')).revision);
-    await using mail = await config(client, 'mail', mailOptions);
-    expect(mail.value).toEqual({ host: 'old', port: 25 });
+    expect(await ops.config.get('mail')).toMatchObject({ problems: [], issues: [{ path: 'port' }] });
   });
 
   reads('has a default report, whose schema checks changes only while its process runs', '0.9.0', async ({ client, ops }) => {

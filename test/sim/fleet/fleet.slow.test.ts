@@ -266,10 +266,13 @@ const cases: readonly Case[] = [
       });
     },
   },
+  // One process saves the last good copy. Each other one asks whether that is due, and downloads nothing.
   {
     name: 'a changed setting',
-    requests: 6,
+    requests: 10,
+    requestsEach: 1,
     eventsEach: 3,
+    bytesEach: 100,
     async run(fleet) {
       const [first] = await fleet.each((client) => config(client, 'shop', { ...settings, report: false }));
       return await fleet.count(async () => await first?.set('limit', 2, { layer: 'service' }));
@@ -278,10 +281,10 @@ const cases: readonly Case[] = [
   // A report is one write of each process.
   {
     name: 'a changed setting that each process reports',
-    requests: 6,
-    requestsEach: 1,
+    requests: 10,
+    requestsEach: 2,
     eventsEach: 3,
-    bytesEach: 50,
+    bytesEach: 150,
     async run(fleet) {
       const [first] = await fleet.each((client) => config(client, 'shop', { ...settings, report: true }));
       return await fleet.count(async () => await first?.set('limit', 2, { layer: 'service' }));
@@ -298,10 +301,10 @@ const cases: readonly Case[] = [
   // Each process gets and reports six rounds and the end. The size of a round must not depend on the number of its processes.
   {
     name: 'a trial in three stages',
-    requests: 60,
-    requestsEach: 10,
+    requests: 64,
+    requestsEach: 11,
     eventsEach: 20,
-    bytesEach: 1_800,
+    bytesEach: 1_900,
     eventBytesEach: 6_500,
     async run(fleet) {
       await fleet.each((client) => config(client, 'shop', { ...settings, report: true }));

@@ -71,7 +71,8 @@ class Run {
     const keys = new Set(Array.from({ length: 1 + random.below(3) }, () => this.#someKey()));
     const isSigned = random.chance(0.5);
     const twin = ++this.#written;
-    const someValue = (): unknown => random.pick([++this.#written, ++this.#written, twin, 10_000 + ++this.#written, `bad${++this.#written}`]);
+    const someValue = (): unknown =>
+      random.pick([++this.#written, ++this.#written, twin, 10_000 + ++this.#written, `bad${++this.#written}`]);
     const writes = [...keys].flatMap((key) => [
       random.chance(0.2) ? del(key) : put(key, JSON.stringify(someValue())),
       ...(isSigned ? [put(`${key}/by`, 'ada')] : []),
@@ -119,7 +120,7 @@ class Run {
     this.#running.delete(chosen);
   }
 
-  #cut(): void {
+  async #cut(): Promise<void> {
     for (const one of [...this.#running].filter(() => this.#random.chance(0.3))) this.#world.cutOff(one.machine);
   }
 

@@ -77,8 +77,8 @@ describe('the last good copy', () => {
   test('replaces a damaged one during a refusal', async () => {
     await start();
     await write('port', 'x');
-    const [{ key = '' } = {}] = await stored();
-    await c.run(client.put(key, '{'));
+    const [copy] = await stored();
+    await c.run(client.put(copy?.key ?? '', '{'));
     await c.advance(1_500);
     expect((await start()).value).toMatchObject({ limit: 50 });
   });

@@ -65,6 +65,6 @@ onEveryTarget('a trial with narrow roles', (target) => {
     const message = `the user may not run a trial of cart: grant ${isLayer ? 'read and write' : 'read'} permission for ${missing}`;
     await expect(trials.start('cart', { limit: 5 }, options)).rejects.toMatchObject({ code: 'permission-denied', message });
     const written = await root.list(prefix('conclave/'), { minModRevision: revision + 1n });
-    expect(written.kvs.filter(({ key }) => !key.startsWith(below('process')))).toEqual([]);
+    expect(written.kvs.filter(({ key }) => !key.startsWith(below('process')) && !key.startsWith('conclave/last-good/'))).toEqual([]);
   });
 });

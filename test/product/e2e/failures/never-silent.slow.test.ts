@@ -316,7 +316,7 @@ const table: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     schedule: 'runs; warns JOB_RECORD_INVALID',
     register: 'call works',
     discover: '1 listed; call works; warns INVALID_INSTANCE',
-    config: 'synced, 1 issues; call works; warns INVALID_SETTING',
+    config: 'start rejects invalid-value',
     flags: 'synced, 1 issues; call works; warns INVALID_FLAG',
   },
   'a clock that jumps': {

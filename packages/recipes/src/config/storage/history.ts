@@ -121,7 +121,7 @@ function toChange(
 }
 
 /** Returns the revision of the change that led to a snapshot. @param read - resolves with undefined for a compacted revision */
-export async function changeBefore({ revision, stored }: Layers, read: (revision: bigint) => Promise<Stored | undefined>): Promise<bigint> {
+async function changeBefore({ revision, stored }: Layers, read: (revision: bigint) => Promise<Stored | undefined>): Promise<bigint> {
   let last = lastWriteOf(stored.values());
   if ((await read(last))?.size === stored.size) return last;
   // Keys were deleted by hand after the last visible write. Since then their number has only decreased, which allows a binary

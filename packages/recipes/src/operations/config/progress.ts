@@ -31,7 +31,7 @@ export interface ProcessProgress {
   readonly state: 'accepted' | 'refused' | 'lagging';
   /** Revision up to which it has seen the changes of its layers. */
   readonly revision: string;
-  /** Reasons of a refusal. Otherwise the other settings that it does not use, such as paths that its schema lacks. */
+  /** Reasons of a refusal. Otherwise the settings that it does not use, such as paths that its schema lacks; with a revision, those of that change. */
   readonly issues: readonly SettingIssue[];
 }
 
