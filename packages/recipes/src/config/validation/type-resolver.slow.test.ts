@@ -195,8 +195,9 @@ describe('a path that the schema does not have', () => {
   describe.each<[string, (given: z.ZodType) => StandardSchemaV1]>([
     ['with a JSON Schema', (given) => given],
     ['without one', (given) => ({ '~standard': { version: 1, vendor: 'test', validate: given['~standard'].validate } })],
-  ])('%s', (_, wrap) => {
-    test.each(['db.hots', 'db.server', 'database.host'])('%s refuses the start in env, set or not, and in secretFiles', async (path) => {
+  ])('%s', (kind, wrap) => {
+    const unknown = kind === 'with a JSON Schema' ? ['db.hots', 'db.server', 'database.host'] : ['db.hots'];
+    test.each(unknown)('%s refuses the start in env, set or not, and in secretFiles', async (path) => {
       vi.stubEnv('SET', 'hunter2');
       const base = { schema: wrap(schema), defaults: { db: { host: 'localhost', password: 'development' } } };
       for (const options of [{ env: { SET: path } }, { env: { UNSET: path } }, { secretFiles: { [path]: fileWith('db', 'hunter2') } }])
@@ -204,6 +205,25 @@ describe('a path that the schema does not have', () => {
           code: 'invalid-argument',
           message: expect.stringMatching(new RegExp(`^(?!.*hunter2).*${path} .*the schema has no name`)),
         });
+    });
+
+    test('env may name the paths of all alternatives of a union, and a name that is read before the schema', async () => {
+      vi.stubEnv('SET', 'a');
+      const db = z.union([z.object({ host: z.string(), pool: z.number().optional() }), z.object({ hosts: z.string(), user: z.string() })]);
+      const env = { SET: 'db.hosts', UNSET: 'db.host' };
+      await using union = await config(store, 'cart', { schema: wrap(z.object({ db })), defaults: { db: { user: 'ada' } }, env });
+      expect(union.value).toEqual({ db: { hosts: 'a', user: 'ada' } });
+      const renamed = z.preprocess((all: Record<string, unknown>) => ({ host: all['host'] ?? all['hosts'], port: all['port'] }), z.object({ host: z.string() }));
+      await using alias = await config(store, 'cart', { schema: wrap(renamed), env: { SET: 'host', UNSET: 'hosts' } });
+      expect(alias.state.issues).toEqual([]);
+    });
+
+    test('env may name a path of an alternative that the store selects', async () => {
+      vi.stubEnv('SET', 'a');
+      const kinds = z.discriminatedUnion('kind', [z.object({ kind: z.literal('disk') }), z.object({ kind: z.literal('s3'), bucket: z.string() })]);
+      await store.put(`${own}/kind`, 's3');
+      await using settings = await config(store, 'cart', { schema: wrap(z.object({ port: z.number().default(1) }).and(kinds)), env: { SET: 'bucket' } });
+      expect(settings.value).toEqual({ port: 1, kind: 's3', bucket: 'a' });
     });
 
     test.each([{}, { storage: { kind: 'disk' } }])('env may name a path of another alternative or a record (%j)', async (defaults) => {

@@ -15,6 +15,8 @@ export interface UnknownPath {
   readonly meant: string | undefined;
   /** False if the name may belong to another alternative of a union. */
   readonly isCertain: boolean;
+  /** Set if the JSON Schema lacks the name. Otherwise only the validations that were tried have not asked for it. */
+  readonly isDescribed?: true;
 }
 
 /**
@@ -37,14 +39,16 @@ export class UnknownPaths {
     if (paths.length === 0) return [];
     const offers = paths.map((path) => ({ path, value: '' }));
     const dropped = await this.in(merged([...offers, ...settings]));
-    // Without valid values, a union asks for the names of all its alternatives, or only for the one name that tells them apart.
-    const alone = dropped.length === 0 ? [] : await this.in(merged(offers));
-    return paths.map((path) => {
+    return await Array.fromAsync(offers, async (offer): Promise<UnknownPath | undefined> => {
+      const { path } = offer;
       const described = unknownName([this.#described()], path);
-      if (described !== undefined) return { path: path.slice(0, described.at + 1), meant: described.meant, isCertain: true };
+      if (described !== undefined) return { path: path.slice(0, described.at + 1), meant: described.meant, isCertain: true, isDescribed: true };
       const isStart = (one: UnknownPath): boolean => one.path.length <= path.length && areRelated(one.path, path);
       const found = dropped.find(isStart);
-      return found && { ...found, isCertain: alone.find(isStart)?.isCertain ?? false };
+      if (found === undefined) return undefined;
+      // Without other values, a union asks for the names of all its alternatives, or only for the one name that tells them apart.
+      const alone = (await this.in(merged([offer]))).find(isStart);
+      return alone && { ...found, isCertain: alone.isCertain };
     });
   }
 
