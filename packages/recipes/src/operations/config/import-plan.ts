@@ -125,6 +125,7 @@ export async function planImport(client: Namespace, place: LayerAddress, request
   // The report of a dead process must not vouch for a deletion.
   if (preview === true || prune !== true) {
     try {
+      await outlastDeadReports(client, place, { ...request.options, trust: 'recent' });
       return await compare(client, place, request);
     } catch (error) {
       // The schema that objects may be that of a dead process.
@@ -134,7 +135,7 @@ export async function planImport(client: Namespace, place: LayerAddress, request
     throw invalidArgument(
       'an import that waits prunes only if the schema knows every name: import with the option allowNew, deploy, and then prune without it',
     );
-  await outlastDeadReports(client, place, request.options);
+  await outlastDeadReports(client, place, { ...request.options, trust: 'none' });
   return await compare(client, place, request);
 }
 

@@ -171,6 +171,24 @@ test('warns and prunes nothing if the only process has just died', async () => {
   expect(await stored()).toBe(`${corrected}\nnote: x`);
 });
 
+test('passes with a warning if the only process has missed a renewal of its report', async () => {
+  const { c, load, start } = await setUp();
+  c.crash((await start()).client);
+  await c.advance(5_000);
+  expect((await load(corrected)).warnings).toEqual([expect.stringMatching(/no process/)]);
+});
+
+test('takes back a change that all refuse, although a dead process refused the store before', async () => {
+  const { c, ops, load, start, stored } = await setUp();
+  await start();
+  const dead = await start(price.extend({ amount: z.number().max(10) }));
+  await c.run(ops.config.set('cart', 'amount', 11, { force: true }));
+  await c.advance(500);
+  c.crash(dead.client);
+  await expect(load(yen, { overwrite: true })).rejects.toMatchObject(failure(/taken back/));
+  expect(await stored()).toContain('EUR');
+});
+
 test.each([true, false])('names a process that needs a pruned setting, and passes once it has died (preview: %s)', async (preview) => {
   const { c, load, start } = await setUp();
   const old = await start();

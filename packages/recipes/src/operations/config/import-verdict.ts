@@ -36,22 +36,33 @@ interface Objection {
   readonly isUnanimous?: boolean;
 }
 
+/** Report that stands for the processes of its kind. */
+interface Sample {
+  readonly lease: bigint;
+  readonly isRefusing: boolean;
+}
+
 const pollMs = 500;
 /** Longer than the report of a dead process lasts. */
 const expiryMs = 15_000;
+/** Time that the lease of a report has left until its process renews it. */
+const renewedSeconds = 6;
 
 /**
  * Waits until the reports of dead processes cannot decide an import. Among the processes with the same schema and refusals, one must
  * renew its lease, or all reports must expire.
+ *
+ * @param trust - with `recent`, a process that refuses nothing counts as alive until its renewal is overdue
  */
-export async function outlastDeadReports(client: Namespace, place: LayerAddress, { deadlineMs, signal }: RequestOptions): Promise<void> {
+export async function outlastDeadReports(client: Namespace, place: LayerAddress, { deadlineMs, signal, trust }: RequestOptions & { readonly trust: 'recent' | 'none' }): Promise<void> {
   const { runtime } = client;
   const request = { deadlineMs, signal };
   const due = runtime.monotonic() + expiryMs;
   const query = { subject: 'the reports', prefixes: [prefixBelow('process', place.names.slice(0, 2))] };
   const alive = new Set<string>();
-  const isRenewed = async (lease: bigint): Promise<boolean> => {
-    for (let last = Number.POSITIVE_INFINITY; runtime.monotonic() < due; await sleep(runtime, pollMs)) {
+  const isRenewed = async ({ lease, isRefusing }: Sample): Promise<boolean> => {
+    const first = trust === 'recent' && !isRefusing ? renewedSeconds - 1 : Number.POSITIVE_INFINITY;
+    for (let last = first; runtime.monotonic() < due; await sleep(runtime, pollMs)) {
       const left = (await client.lease.timeToLive(lease, request))?.ttlSeconds ?? -1;
       if (left < 0 || left > last) return left > last;
       last = left;
@@ -62,19 +73,19 @@ export async function outlastDeadReports(client: Namespace, place: LayerAddress,
     const { samples } = await readListing(client, { ...query, build: (kvs) => ({ samples: leasesByKind(kvs, place) }) }, request);
     const unproven = [...samples].filter(([kind]) => !alive.has(kind));
     if (unproven.length === 0) return;
-    await Promise.all(unproven.map(async ([kind, lease]) => ((await isRenewed(lease)) ? alive.add(kind) : sleep(runtime, pollMs))));
+    await Promise.all(unproven.map(async ([kind, sample]) => ((await isRenewed(sample)) ? alive.add(kind) : sleep(runtime, pollMs))));
   }
 }
 
 /** Returns the lease of the newest process for each service, schema and list of refusals. */
-function leasesByKind(kvs: readonly KeyValue[], { names: [, , own] }: LayerAddress): ReadonlyMap<string, bigint> {
+function leasesByKind(kvs: readonly KeyValue[], { names: [, , own] }: LayerAddress): ReadonlyMap<string, Sample> {
   const leases = new Map(kvs.map(({ key, lease }) => [key, lease]));
-  const samples = new Map<string, bigint>();
+  const samples = new Map<string, Sample>();
   for (const { names, processes } of reportsIn(kvs, []))
     for (const { id, instance, version, refusals } of processes.toReversed()) {
       const lease = leases.get(prefixBelow('process', names) + id);
       const open = refusals.map(({ revision }) => revision);
-      if (lease && (own ?? instance) === instance) samples.set(JSON.stringify([names, version, open]), lease);
+      if (lease && (own ?? instance) === instance) samples.set(JSON.stringify([names, version, open]), { lease, isRefusing: open.length > 0 });
     }
   return samples;
 }
@@ -138,7 +149,7 @@ function objectionTo(
   const { layer, leaves, writes, revision } = written;
   const { total, accepted, refused, lagging } = progress;
   const having = (state: ProcessProgress['state']) => progress.processes.filter((one) => one.state === state);
-  if (total === 0) return { reason: 'the processes have stopped reporting: find out whether the file has ended them' };
+  if (total === 0) return { reason: 'the processes have stopped reporting: find out whether the file has ended them, or repeat the import if they had just ended' };
   const reasons: string[] = [];
   const wasValid = revision !== 0n && layer.refusals.length === 0;
   if (refused > 0) reasons.push(wasValid ? `the import was ${refusedBy(having('refused'))}` : whyWaiting(having('refused')));
