@@ -140,6 +140,15 @@ describe('a failed start', () => {
     expect(await findings()).toEqual([]);
   });
 
+  test('is recorded without a value that is marked as secret for another instance', async () => {
+    const quoting = z.object({ host: z.string().refine((host) => host === 'db', { error: ({ input }) => `no host ${input}` }) });
+    await c.run(operations(client).config.set({ service: 'cart', instance: 'b' }, 'host', 'db', { secret: true, force: true }));
+    await write('host', 'Zebra9Hunter2');
+    await expect(start({ schema: quoting, report: true })).rejects.toMatchObject({ code: 'invalid-value' });
+    const { kvs } = await c.run(client.list(prefix('conclave/config/1/process/')));
+    expect(kvs.map(({ value }) => value)).toEqual([expect.not.stringContaining('Zebra9')]);
+  });
+
   test('is no finding if the store is not to blame', async () => {
     await expect(start({ defaults: { port: 'x' } })).rejects.toMatchObject({ code: 'invalid-value' });
     expect(await findings()).toEqual([]);

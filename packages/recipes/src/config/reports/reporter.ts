@@ -132,11 +132,11 @@ export class Reporter {
   /** Records that the stored settings have stopped the start, for the doctor. Never rejects. */
   async failed(): Promise<void> {
     const { client, names, active, copy } = this.#init;
-    const issues = this.#shown((active.refusal?.issues ?? []).map((issue) => toIssue('invalid-value', issue)));
-    const record = { ...processOf(client), instance: names[2], version: '', ...this.#acceptance, refusals: [], issues };
     const lease = randomLeaseId(client.runtime);
     const write = async (): Promise<void> => {
-      await client.lease.grantById(lease, failedStartSeconds);
+      await Promise.all([client.lease.grantById(lease, failedStartSeconds), this.#init.isBare || this.#learnMarks()]);
+      const issues = this.#shown((active.refusal?.issues ?? []).map((issue) => toIssue('invalid-value', issue)));
+      const record = { ...processOf(client), instance: names[2], version: '', ...this.#acceptance, refusals: [], issues };
       await client.put(failedStartKeyOf(names, copy.program), JSON.stringify(record), { lease });
     };
     // The caller gets the refusal in any case.
