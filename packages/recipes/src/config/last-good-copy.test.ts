@@ -108,6 +108,21 @@ describe('the last good copy', () => {
     expect(settings.state.isSynced).toBe(true);
   });
 
+  test('starts a release again whose successor has moved a setting into its defaults', async () => {
+    const required = schema.extend({ limit: z.number() });
+    await (await start({ schema: required })).close();
+    await start({ schema: required, defaults: { limit: 50 } });
+    await c.run(operations(client).config.unset('cart', 'limit'));
+    await c.advance(1_500);
+    expect((await start({ schema: required })).value).toMatchObject({ limit: 50 });
+  });
+
+  test('is shared by processes whose local values differ', async () => {
+    for (const host of ['a', 'b']) await start({ defaults: { host } });
+    await c.advance(1_500);
+    expect(await stored()).toHaveLength(1);
+  });
+
   test('of an instance goes with its last setting', async () => {
     const key = 'conclave/config/1/instance/default/cart/a/limit';
     await c.run(client.put(key, '7'));

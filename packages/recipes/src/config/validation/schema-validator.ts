@@ -114,11 +114,6 @@ export class SchemaValidator<T> {
     return [...this.#init.below, ...this.mounted, ...this.#init.variables];
   }
 
-  /** Paths that secret files and variables set, whatever the store has. */
-  get overridingPaths(): readonly (readonly string[])[] {
-    return [...this.mounted, ...this.#init.variables].filter(({ value }) => value !== undefined).map(({ path }) => path);
-  }
-
   /** Secret paths, whether the options or an operator has named them. */
   get secretPaths(): readonly (readonly string[])[] {
     return [...this.#declared, ...this.#marked.values()];
