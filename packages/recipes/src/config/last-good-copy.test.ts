@@ -74,6 +74,25 @@ describe('the last good copy', () => {
     await c.until(async () => (await client.list(copies)).count === 1);
   });
 
+  test('is saved again once a full store has room', async () => {
+    await using small = await cluster({ size: 1, quotaBackendBytes: 1_000_000 });
+    const own = await small.client({ log: false });
+    await small.run(own.put(`${layer}host`, 'replaced'));
+    await small.run(config(own, 'cart', { schema, report: false }));
+    await small.advance(1_500);
+    const fill = async (): Promise<void> => {
+      for (;;) await own.put('large', 'x'.repeat(100_000));
+    };
+    await expect(small.run(fill)).rejects.toMatchObject({ code: 'no-space' });
+    await small.run(own.delete(`${layer}host`));
+    await small.advance(1_500);
+    await small.compact();
+    await small.run(own.maintenance.defragment());
+    for (const alarm of await small.run(own.maintenance.alarms())) await small.run(own.maintenance.disarm(alarm));
+    await small.advance(10_000);
+    expect((await small.run(own.list(copies))).kvs).toMatchObject([{ value: expect.not.stringContaining('replaced') }]);
+  });
+
   test('replaces a damaged one during a refusal', async () => {
     await start();
     await write('port', 'x');

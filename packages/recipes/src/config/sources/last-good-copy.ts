@@ -171,7 +171,7 @@ export class LastGoodCopy {
       await pause(client, backoffMs + pauseMsMax * Math.max(0, 1 + Math.log(client.runtime.random()) / crowding), signal);
       this.#isSaveDue = false;
       const error = await this.#save().catch((cause: unknown) => cause);
-      const isTemporary = isRetryable(error);
+      const isTemporary = isRetryable(error) || isConclaveError(error, 'no-space');
       backoffMs = isTemporary ? retryMs : 0;
       if (isTemporary) this.#isSaveDue = !signal.aborted;
       else if (error !== this.#saveError && !signal.aborted) {
