@@ -1,7 +1,7 @@
 // Tests of the copy's life and cost, and of what operators are told while changes wait, in virtual time.
 import { type Config, type ConfigOptions, config } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, type ConnectOptions, prefix } from '@conclave/sdk';
+import { type Client, type ConnectOptions, type KeyValue, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { z } from 'zod';
@@ -100,6 +100,15 @@ describe('the last good copy', () => {
     await c.run(client.put(copy?.key ?? '', '{'));
     await c.advance(1_500);
     expect((await start()).value).toMatchObject({ limit: 50 });
+  });
+
+  test('is left alone during a refusal if a process with another date has saved it', async () => {
+    await start();
+    await write('port', 'x');
+    const [{ key, value, lease }] = (await stored()) as [KeyValue];
+    const { revision } = await c.run(client.put(key, value.replace(/"day":\d+/, '"day":1'), { lease }));
+    await c.advance(60_000);
+    expect(await stored()).toMatchObject([{ modRevision: revision }]);
   });
 
   test('is saved again each day, and lasts four days', async () => {

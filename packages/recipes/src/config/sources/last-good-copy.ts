@@ -142,9 +142,11 @@ export class LastGoodCopy {
     const { client, names, active } = this.#init;
     const { signal } = watch.life;
     const take = (view: View | undefined, error?: unknown): void => {
-      if (view !== undefined) watch.copy = copyIn(names, [...view.values()][0]);
+      const [kv] = view?.values() ?? [];
+      if (view !== undefined) watch.copy = copyIn(names, kv);
       watch.error = error;
-      this.forget();
+      // Processes whose clocks show different days must not answer each other's saves.
+      if (kv === undefined || watch.copy === undefined || !hasDigest(kv, this.draft.digest)) this.forget();
       if (!signal.aborted) void active.decide();
     };
     while (!signal.aborted && !this.#life.isClosing) {
