@@ -45,6 +45,19 @@ describe('the last good copy', () => {
     expect(await stored()).toHaveLength(1);
   });
 
+  test('is saved by a script whose store is far away, which leaves no spare lease', async () => {
+    await using far = await cluster({ size: 1, delayMs: [250, 250] });
+    const reader = await far.client();
+    for (const limit of ['1', '2']) {
+      const own = await far.client();
+      await far.run(own.put(`${layer}limit`, limit));
+      await far.run(config(own, 'cart', { schema, report: false }));
+      await own.close();
+    }
+    expect((await far.run(reader.list(copies))).kvs).toMatchObject([{ version: 2n }]);
+    expect(await far.run(reader.lease.list())).toHaveLength(1);
+  });
+
   test('does not delay the end of a process by more than a second in an outage', async () => {
     const own = await c.client();
     await c.run(config(own, 'cart', { schema, report: false }));

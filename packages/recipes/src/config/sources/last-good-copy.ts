@@ -13,7 +13,7 @@ const pauseMsMax = 1_000;
 /** The pauses crowd towards their end, so that among up to e^7 processes, one has usually saved before the next one looks. */
 const crowding = 7;
 const retryMs = 5_000;
-/** Time for which a client that closes waits for a save. */
+/** Time for which a client that closes waits for each answer to a save. */
 const closeMs = 1_000;
 
 export interface LastGoodCopyInit {
@@ -45,6 +45,8 @@ export class LastGoodCopy {
   #watch: Watch | undefined;
   #isSaveDue = false;
   #saving: Promise<void> | undefined;
+  /** Number of requests of saves that the store has answered. */
+  #answers = 0;
   /** Key that was last found up to date or saved, with the start of its value. */
   #saved: { readonly key: string; readonly start: string } | undefined;
   /** Reason why the last save has failed, unless it is repeated. */
@@ -125,7 +127,10 @@ export class LastGoodCopy {
   async #shutDown(): Promise<void> {
     this.#cancelRenewal?.();
     this.#watch?.life.abort();
-    await within(this.#init.client.runtime, closeMs, this.#saving);
+    for (let before = -1; this.#saving !== undefined && before < this.#answers; ) {
+      before = this.#answers;
+      await within(this.#init.client.runtime, closeMs, this.#saving);
+    }
   }
 
   #renew(): void {
@@ -200,6 +205,7 @@ export class LastGoodCopy {
       const { value } = keyOf(key);
       const check = client.txn().if(value.greaterThan(draft.ofDay), value.lessThan(`${draft.ofDay}~`));
       const { succeeded, revision: now, responses } = await check.else(get(key)).commit();
+      this.#answers++;
       // The store was restored, and the process has yet to learn that.
       if (now < usedRevision) return;
       const old = responses[0] as KeyValue | undefined;
@@ -218,12 +224,14 @@ export class LastGoodCopy {
     // A lease that stays by mistake has no key, and expires.
     const revoke = async (id = 0n): Promise<void> => void (id !== 0n && (await client.lease.revoke(id).catch(() => undefined)));
     await client.lease.grantById(lease, ttlSeconds);
+    this.#answers++;
     const write = client
       .txn()
       .if(keyOf(key).modRevision.equals(old?.modRevision ?? 0n))
       .then(put(key, value, { lease }));
     try {
       const { succeeded } = await write.commit();
+      this.#answers++;
       await revoke(succeeded ? old?.lease : lease);
       return succeeded;
     } catch (error) {
