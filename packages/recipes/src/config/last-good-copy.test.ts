@@ -1,7 +1,7 @@
 // Tests of the copy's life and cost, and of what operators are told while changes wait, in virtual time.
 import { type Config, type ConfigOptions, config } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, type ConnectOptions, type KeyValue, prefix } from '@conclave/sdk';
+import { type Client, type ConnectOptions, isRetryable, type KeyValue, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { z } from 'zod';
@@ -185,6 +185,30 @@ test('the value in use is never taken from a copy that lacks the last good chang
     for (const { value } of (await c.run(operations(client).config.why('cart', 'limit'))).kept ?? []) shown.add(value);
   }
   expect(shown).toEqual(new Set([null, 60]));
+});
+
+describe('a start beside an invalid setting', () => {
+  /** Returns a schema that calls back when it refuses a limit. */
+  const calling = (onRefusal: () => unknown) => schema.refine(async ({ limit }) => limit < 100 || ((await onRefusal()) && false));
+  beforeEach(async () => {
+    await start({ schema: calling(() => undefined) });
+    await c.advance(1_500);
+    await write('limit', 500);
+  });
+
+  test('succeeds if the setting is corrected before it has read the copy', async () => {
+    const correct = async (): Promise<void> => {
+      await client.put(`${layer}limit`, '60');
+      await new Promise<void>((resolve) => c.runtime.timer(1_500, resolve));
+    };
+    expect((await start({ schema: calling(correct) })).value).toMatchObject({ limit: 60 });
+  });
+
+  test('fails with the error of an outage that hides the copy', async () => {
+    const own = await c.client({ log: false });
+    const error = await c.run(config(own, 'cart', { schema: calling(() => c.isolate(own)) })).catch((cause: unknown) => cause);
+    expect(isRetryable(error)).toBe(true);
+  });
 });
 
 describe('a failed start', () => {

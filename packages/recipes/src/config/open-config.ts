@@ -205,10 +205,13 @@ async function openConfig<Schema extends StandardSchemaV1>(
     }
     const refused = follower === undefined ? await active.restore(new Map()) : undefined;
     await follower?.open({ timeoutMs, signal, lazy });
+    // The store may have been corrected, and the copy replaced, since the first view.
+    if (active.accepted === undefined) await follower?.settled((await copy?.read())?.revision ?? 0n);
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);
     if (active.accepted === undefined) {
       const cause = refused ?? active.refusal ?? { issues: [] };
       if (!isCausedByStore(cause, active)) throw refusal(`${service} has no valid settings`, cause);
+      if (copy?.outage !== undefined) throw copy.outage;
       const why = copy?.whyMissing === undefined ? '' : `, and no last good copy of them (${copy.whyMissing})`;
       await reporter?.failed();
       throw refusal(`${service} has no valid settings${why}, so correct the store or the schema`, cause);

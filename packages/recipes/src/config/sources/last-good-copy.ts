@@ -89,6 +89,11 @@ export class LastGoodCopy {
     return copy.revision > (usedRevision ?? -1n) && copy.revision <= revision ? 'the schema refuses that too' : undefined;
   }
 
+  /** Reason why the copy cannot be read now, if that may pass. */
+  get outage(): unknown {
+    return isRetryable(this.#watch?.error) ? this.#watch?.error : undefined;
+  }
+
   /** Resolves with the copy, and begins to watch it. Never rejects. */
   async read(): Promise<Layers | undefined> {
     const key = copyKeyOf(this.#init.names, this.program);
