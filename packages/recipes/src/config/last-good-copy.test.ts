@@ -187,6 +187,17 @@ test('the value in use is never taken from a copy that lacks the last good chang
   expect(shown).toEqual(new Set([null, 60]));
 });
 
+test('an old deletion for an instance does not count as waiting', async () => {
+  const { config: settings } = operations(client);
+  const target = { service: 'cart', instance: 'a' };
+  await start({ instance: 'a' });
+  await c.run(settings.set(target, 'limit', 7));
+  const { revision } = await c.run(settings.unset(target, 'limit'));
+  await write('port', 2);
+  await write('port', 'x');
+  expect(await c.run(settings.progress(target, { revision }))).toMatchObject({ accepted: 1, refused: 0 });
+});
+
 describe('a start beside an invalid setting', () => {
   /** Returns a schema that calls back when it refuses a limit. */
   const calling = (onRefusal: () => unknown) => schema.refine(async ({ limit }) => limit < 100 || ((await onRefusal()) && false));

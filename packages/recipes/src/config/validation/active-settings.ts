@@ -2,7 +2,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { Namespace } from '@conclave/sdk';
 import { Gate, LiveValue, Overdue } from '@conclave/sdk/internal';
 import { snapshotOf } from '../../core/snapshot.ts';
-import { authorKeyOf, authorOf, type Changes, differenceOf, type Layers, type Layout, type Stored, textOf } from '../storage/layout.ts';
+import { authorKeyOf, authorOf, type Changes, differenceOf, isAuthorKey, type Layers, type Layout, type Stored, type StoredKey, textOf } from '../storage/layout.ts';
 import { type TrialRecord, withoutTrial } from '../storage/trial-record.ts';
 import { areRelated, type Setting, valueAt } from '../values/setting.ts';
 import { decide, type Held } from './decision.ts';
@@ -106,7 +106,11 @@ export class ActiveSettings<T> {
 
   /** Changes of the store that are not in use. */
   get waiting(): Changes {
-    return this.#refusal === undefined ? nothing : differenceOf(withoutTrial(this.inUse), withoutTrial(this.actual));
+    if (this.#refusal === undefined) return nothing;
+    // A copy that all instances share lacks the authors of their old deletions.
+    const isOld = ([key, one]: [string, StoredKey | undefined]): boolean =>
+      isAuthorKey(key) && one?.revision !== undefined && one.revision <= (this.usedRevision ?? 0n);
+    return new Map([...differenceOf(withoutTrial(this.inUse), withoutTrial(this.actual))].filter((change) => !isOld(change)));
   }
 
   get hasUnusedFiles(): boolean {
