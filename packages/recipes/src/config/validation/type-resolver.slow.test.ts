@@ -355,3 +355,10 @@ test('a name that occurs twice in one object of a JSON file refuses the start', 
   await using settings = await open(`${start}}`);
   expect(settings.value['a']).toBe(1);
 });
+
+test('an empty variable that equals the default is accepted, although a transform gives a new function each time', async () => {
+  vi.stubEnv('EMPTY', '');
+  const prefix = z.string().default('').transform((text) => () => text);
+  await using settings = await config(store, 'cart', { schema: z.object({ prefix }), env: { EMPTY: 'prefix' } });
+  expect(settings.value.prefix()).toBe('');
+});

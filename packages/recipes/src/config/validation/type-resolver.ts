@@ -243,8 +243,12 @@ export class TypeResolver<T> {
       if (other.issues !== undefined) continue;
       // A transform may have moved the field.
       const places = valueAt(output, path) === undefined ? converted(output, other.value, []) : [path];
-      const differs = (place: Path): boolean => !isDeepStrictEqual(valueAt(other.value, place), valueAt(output, place));
-      if (places.some((place) => valueAt(other.value, place) !== undefined && differs(place))) return true;
+      const differs = (value: unknown, place: Path): boolean => !isDeepStrictEqual(valueAt(value, place), valueAt(output, place));
+      const changed = places.filter((place) => valueAt(other.value, place) !== undefined && differs(other.value, place));
+      if (changed.length === 0) continue;
+      // A transform that returns a function gives another value each time.
+      const again = await this.#validate(input);
+      if (again.issues === undefined && changed.some((place) => !differs(again.value, place))) return true;
     }
     return false;
   }
