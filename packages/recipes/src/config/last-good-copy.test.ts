@@ -283,6 +283,12 @@ describe('while a bad port holds up the changes', () => {
     expect(settings.state.issues).toEqual([]);
   });
 
+  test('a repeated unset fails too, while its deletion waits', async () => {
+    const unset = () => c.run(operations(client).config.unset('cart', 'limit'));
+    await expect(unset()).rejects.toMatchObject(waits);
+    await expect(unset()).rejects.toMatchObject({ ...waits, outcome: 'not-applied' });
+  });
+
   test('a change of another service does not wait', async () => {
     await expect(c.run(operations(client).config.set('billing', 'limit', 60, { force: true }))).resolves.toBeDefined();
   });

@@ -25,14 +25,17 @@ export interface WrittenChange {
  */
 export async function assertInUse(client: Namespace, change: WrittenChange, { signal }: RequestOptions): Promise<void> {
   const { place, revision, isDuringRefusal } = change;
-  if (!isDuringRefusal || revision === 0n) return;
+  if (!isDuringRefusal) return;
+  // A repeated call has nothing to write, but its change may still wait.
+  const isWritten = revision !== 0n;
   const failure = (text: string, progress?: SettingsProgress, cause?: unknown): ConclaveError => {
-    const message = `the change is stored as revision ${revision}, but ${text}`;
-    return new ConclaveError({ code: 'not-accepted', message, outcome: 'applied', cause, details: { revision: `${revision}`, progress } });
+    const message = `the change is ${isWritten ? `stored as revision ${revision}` : 'stored already'}, but ${text}`;
+    const outcome = isWritten ? 'applied' : 'not-applied';
+    return new ConclaveError({ code: 'not-accepted', message, outcome, cause, details: { revision: `${revision}`, progress } });
   };
   const progress = await awaitAnswers(
     client,
-    { subject: 'the reports', prefixes: progressPrefixes(place), build: (kvs, problems) => progressOf(kvs, problems, place, revision) },
+    { subject: 'the reports', prefixes: progressPrefixes(place), build: (kvs, problems) => progressOf(kvs, problems, place, revision || undefined) },
     { deadlineMs: answersMs, signal },
   ).catch((cause: Error) => {
     throw failure(`may wait for the correction of another setting: ${cause.message}`, undefined, cause);
