@@ -311,6 +311,13 @@ describe('while a bad port holds up the changes', () => {
     expect(await findings()).toMatchObject([{ cure: expect.stringContaining('schema'), command: 'conclave config history cart' }]);
   });
 
+  test('the doctor offers the undo although an instance overrides the value', async () => {
+    await c.run(client.put('conclave/config/1/instance/default/cart/a/port', '2'));
+    await start({ instance: 'a' });
+    await c.advance(1_500);
+    expect(await findings()).toMatchObject([{ command: `conclave changes undo ${bad}` }]);
+  });
+
   test('a change counts as refused behind more transactions than a report lists', async () => {
     const first = await write('limit', 0);
     for (let limit = 1; limit <= 12; limit++) await write('limit', limit);

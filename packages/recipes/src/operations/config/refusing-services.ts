@@ -21,6 +21,8 @@ interface StoredChange {
   readonly names: readonly string[];
   readonly path: string;
   readonly revision: bigint;
+  /** False for a deletion. */
+  readonly isSet: boolean;
 }
 
 /** Service with processes that refuse the stored settings, or that could not start with them. */
@@ -103,7 +105,10 @@ function refusingAmong(kvs: readonly KeyValue[], reports: readonly ServiceReport
         const schema = report.versions.find(({ version }) => version === one.version)?.schema;
         // Another service also accepts a shared value that it ignores.
         const uses = ({ path }: StoredChange): boolean => report === byNames.get(id) || (!!schema && declares(schema, pathIn(path)));
-        const hasIt = (change: StoredChange): boolean => areRelated(change.names, report.names) && reads(one, change) && uses(change);
+        const isRead = (change: StoredChange): boolean => areRelated(change.names, report.names) && reads(one, change);
+        const isHidden = ({ names: { length }, path }: StoredChange): boolean =>
+          known?.some((higher) => higher.isSet && higher.names.length > length && higher.path === path && isRead(higher)) === true;
+        const hasIt = (change: StoredChange): boolean => isRead(change) && uses(change) && !isHidden(change);
         return one.refusals.length === 0 && isCurrent(one, report.names) && invalid.some(hasIt);
       }),
     );
@@ -122,8 +127,9 @@ function changesAmong(kvs: readonly KeyValue[]): readonly StoredChange[] {
   for (const kv of kvs.filter(({ key }) => !isNoteKey(key)).sort((one, other) => Number(one.modRevision - other.modRevision))) {
     const key = signedKeyOf(kv.key) ?? kv.key;
     const found = locate(key);
+    const isSet = key === kv.key || changes.get(key)?.isSet === true;
     changes.delete(key);
-    if (found !== undefined) changes.set(key, { names: found.place.names, path: found.rest, revision: kv.modRevision });
+    if (found !== undefined) changes.set(key, { names: found.place.names, path: found.rest, revision: kv.modRevision, isSet });
   }
   return [...changes.values()];
 }
