@@ -299,6 +299,15 @@ describe('while a bad port holds up the changes', () => {
     expect(warnings).toEqual([expect.stringMatching(/later changes wait.*port/), expect.stringMatching(/changes of limit wait.*port/)]);
   });
 
+  test('the log leaves out the names within a secret that waits', async () => {
+    await c.run(client.put(`${layer}port`, '1'));
+    await settings.close();
+    await start({ schema: schema.extend({ keys: z.record(z.string(), z.string()).optional() }), secret: ['keys'] });
+    await write('port', 'x');
+    await write('keys.sk_live_1', 'acme');
+    expect(warnings.at(-1)).toMatch(/the changes of keys wait/);
+  });
+
   test('the doctor lists the changes that wait, and offers to undo the invalid one', async () => {
     const later = await write('limit', 60);
     const evidence = expect.arrayContaining([expect.stringMatching(/^port: /), `the change of limit at revision ${later} waits`]);

@@ -243,9 +243,11 @@ export class ActiveSettings<T> {
 
   /** Warns when the issues change, and when a further setting waits. */
   #warnOfRefusal(issues: readonly ConfigIssue[], waiting: readonly Setting[]): void {
-    const { runtime, service } = this.#init;
+    const { runtime, service, validator } = this.#init;
     const others = waiting.filter(({ key }) => !issues.some((issue) => issue.key === key));
-    const paths = [...new Set(others.map(({ path }) => textOf(path)))];
+    // The names within a secret may be secrets too.
+    const shown = ({ path }: Setting): string => textOf(validator.secretPaths.find((one) => one.length < path.length && areRelated(one, path)) ?? path);
+    const paths = [...new Set(others.map(shown))];
     const named = paths.slice(-namedMax).join(', ') + (paths.length > namedMax ? ` and ${paths.length - namedMax} more` : '');
     const changes = paths.length === 0 ? 'later changes' : `the changes of ${named}`;
     const message = `${service} keeps its last good settings, and ${changes} wait until you correct or delete the invalid ones in the store: ${messagesOf(issues)}`;
