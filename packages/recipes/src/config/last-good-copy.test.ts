@@ -46,7 +46,7 @@ describe('the last good copy', () => {
   });
 
   test('is saved by a script whose store is far away, which leaves no spare lease', async () => {
-    await using far = await cluster({ size: 1, delayMs: [250, 250] });
+    await using far = await cluster({ size: 1, delayMs: [200, 200] });
     const reader = await far.client();
     for (const limit of ['1', '2']) {
       const own = await far.client();
@@ -100,7 +100,7 @@ describe('the last good copy', () => {
     await small.run(own.delete(`${layer}host`));
     await small.advance(1_500);
     await small.compact();
-    await small.run(own.maintenance.defragment());
+    await small.advance(120_000);
     for (const alarm of await small.run(own.maintenance.alarms())) await small.run(own.maintenance.disarm(alarm));
     await small.advance(10_000);
     expect((await small.run(own.list(copies))).kvs).toMatchObject([{ value: expect.not.stringContaining('replaced') }]);
@@ -301,7 +301,7 @@ describe('while a bad port holds up the changes', () => {
 
   test('the log leaves out the names within a secret that waits', async () => {
     await c.run(client.put(`${layer}port`, '1'));
-    await settings.close();
+    await c.run(settings.close());
     await start({ schema: schema.extend({ keys: z.record(z.string(), z.string()).optional() }), secret: ['keys'] });
     await write('port', 'x');
     await write('keys.sk_live_1', 'acme');

@@ -132,7 +132,7 @@ export class LastGoodCopy {
   async #shutDown(): Promise<void> {
     this.#cancelRenewal?.();
     this.#watch?.life.abort();
-    for (let before = -1; this.#saving !== undefined && before < this.#answers; ) {
+    for (let before = -1; this.#saving !== undefined && before < this.#answers;) {
       before = this.#answers;
       await within(this.#init.client.runtime, closeMs, this.#saving);
     }

@@ -2,7 +2,18 @@ import { isDeepStrictEqual } from 'node:util';
 import type { Namespace } from '@conclave/sdk';
 import { Gate, LiveValue, Overdue } from '@conclave/sdk/internal';
 import { snapshotOf } from '../../core/snapshot.ts';
-import { authorKeyOf, authorOf, type Changes, differenceOf, isAuthorKey, type Layers, type Layout, type Stored, type StoredKey, textOf } from '../storage/layout.ts';
+import {
+  authorKeyOf,
+  authorOf,
+  type Changes,
+  differenceOf,
+  isAuthorKey,
+  type Layers,
+  type Layout,
+  type Stored,
+  type StoredKey,
+  textOf,
+} from '../storage/layout.ts';
 import { type TrialRecord, withoutTrial } from '../storage/trial-record.ts';
 import { areRelated, type Setting, valueAt } from '../values/setting.ts';
 import { decide, type Held } from './decision.ts';
@@ -246,7 +257,8 @@ export class ActiveSettings<T> {
     const { runtime, service, validator } = this.#init;
     const others = waiting.filter(({ key }) => !issues.some((issue) => issue.key === key));
     // The names within a secret may be secrets too.
-    const shown = ({ path }: Setting): string => textOf(validator.secretPaths.find((one) => one.length < path.length && areRelated(one, path)) ?? path);
+    const shown = ({ path }: Setting): string =>
+      textOf(validator.secretPaths.find((one) => one.length < path.length && areRelated(one, path)) ?? path);
     const paths = [...new Set(others.map(shown))];
     const named = paths.slice(-namedMax).join(', ') + (paths.length > namedMax ? ` and ${paths.length - namedMax} more` : '');
     const changes = paths.length === 0 ? 'later changes' : `the changes of ${named}`;

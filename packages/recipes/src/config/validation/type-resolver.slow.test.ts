@@ -213,16 +213,25 @@ describe('a path that the schema does not have', () => {
       const env = { SET: 'db.hosts', UNSET: 'db.host' };
       await using union = await config(store, 'cart', { schema: wrap(z.object({ db })), defaults: { db: { user: 'ada' } }, env });
       expect(union.value).toEqual({ db: { hosts: 'a', user: 'ada' } });
-      const renamed = z.preprocess((all: Record<string, unknown>) => ({ host: all['host'] ?? all['hosts'], port: all['port'] }), z.object({ host: z.string() }));
+      const renamed = z.preprocess(
+        (all: Record<string, unknown>) => ({ host: all['host'] ?? all['hosts'], port: all['port'] }),
+        z.object({ host: z.string() }),
+      );
       await using alias = await config(store, 'cart', { schema: wrap(renamed), env: { SET: 'host', UNSET: 'hosts' } });
       expect(alias.state.issues).toEqual([]);
     });
 
     test('env may name a path of an alternative that the store selects', async () => {
       vi.stubEnv('SET', 'a');
-      const kinds = z.discriminatedUnion('kind', [z.object({ kind: z.literal('disk') }), z.object({ kind: z.literal('s3'), bucket: z.string() })]);
+      const kinds = z.discriminatedUnion('kind', [
+        z.object({ kind: z.literal('disk') }),
+        z.object({ kind: z.literal('s3'), bucket: z.string() }),
+      ]);
       await store.put(`${own}/kind`, 's3');
-      await using settings = await config(store, 'cart', { schema: wrap(z.object({ port: z.number().default(1) }).and(kinds)), env: { SET: 'bucket' } });
+      await using settings = await config(store, 'cart', {
+        schema: wrap(z.object({ port: z.number().default(1) }).and(kinds)),
+        env: { SET: 'bucket' },
+      });
       expect(settings.value).toEqual({ port: 1, kind: 's3', bucket: 'a' });
     });
 
@@ -358,7 +367,10 @@ test('a name that occurs twice in one object of a JSON file refuses the start', 
 
 test('an empty variable that equals the default is accepted, although a transform gives a new function each time', async () => {
   vi.stubEnv('EMPTY', '');
-  const prefix = z.string().default('').transform((text) => () => text);
+  const prefix = z
+    .string()
+    .default('')
+    .transform((text) => () => text);
   await using settings = await config(store, 'cart', { schema: z.object({ prefix }), env: { EMPTY: 'prefix' } });
   expect(settings.value.prefix()).toBe('');
 });

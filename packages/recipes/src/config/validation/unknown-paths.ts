@@ -42,7 +42,8 @@ export class UnknownPaths {
     return await Array.fromAsync(offers, async (offer): Promise<UnknownPath | undefined> => {
       const { path } = offer;
       const described = unknownName([this.#described()], path);
-      if (described !== undefined) return { path: path.slice(0, described.at + 1), meant: described.meant, isCertain: true, isDescribed: true };
+      if (described !== undefined)
+        return { path: path.slice(0, described.at + 1), meant: described.meant, isCertain: true, isDescribed: true };
       const isStart = (one: UnknownPath): boolean => one.path.length <= path.length && areRelated(one.path, path);
       const found = dropped.find(isStart);
       if (found === undefined) return undefined;

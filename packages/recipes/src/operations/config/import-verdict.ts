@@ -54,7 +54,11 @@ const renewedSeconds = 6;
  *
  * @param trust - with `recent`, a process that refuses nothing counts as alive until its renewal is overdue
  */
-export async function outlastDeadReports(client: Namespace, place: LayerAddress, { deadlineMs, signal, trust }: RequestOptions & { readonly trust: 'recent' | 'none' }): Promise<void> {
+export async function outlastDeadReports(
+  client: Namespace,
+  place: LayerAddress,
+  { deadlineMs, signal, trust }: RequestOptions & { readonly trust: 'recent' | 'none' },
+): Promise<void> {
   const { runtime } = client;
   const request = { deadlineMs, signal };
   const due = runtime.monotonic() + expiryMs;
@@ -85,7 +89,8 @@ function leasesByKind(kvs: readonly KeyValue[], { names: [, , own] }: LayerAddre
     for (const { id, instance, version, refusals } of processes.toReversed()) {
       const lease = leases.get(prefixBelow('process', names) + id);
       const open = refusals.map(({ revision }) => revision);
-      if (lease && (own ?? instance) === instance) samples.set(JSON.stringify([names, version, open]), { lease, isRefusing: open.length > 0 });
+      if (lease && (own ?? instance) === instance)
+        samples.set(JSON.stringify([names, version, open]), { lease, isRefusing: open.length > 0 });
     }
   return samples;
 }
@@ -149,7 +154,10 @@ function objectionTo(
   const { layer, leaves, writes, revision } = written;
   const { total, accepted, refused, lagging } = progress;
   const having = (state: ProcessProgress['state']) => progress.processes.filter((one) => one.state === state);
-  if (total === 0) return { reason: 'the processes have stopped reporting: find out whether the file has ended them, or repeat the import if they had just ended' };
+  if (total === 0)
+    return {
+      reason: 'the processes have stopped reporting: find out whether the file has ended them, or repeat the import if they had just ended',
+    };
   const reasons: string[] = [];
   const wasValid = revision !== 0n && layer.refusals.length === 0;
   if (refused > 0) reasons.push(wasValid ? `the import was ${refusedBy(having('refused'))}` : whyWaiting(having('refused')));

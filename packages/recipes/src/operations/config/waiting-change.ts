@@ -35,7 +35,11 @@ export async function assertInUse(client: Namespace, change: WrittenChange, { si
   };
   const progress = await awaitAnswers(
     client,
-    { subject: 'the reports', prefixes: progressPrefixes(place), build: (kvs, problems) => progressOf(kvs, problems, place, revision || undefined) },
+    {
+      subject: 'the reports',
+      prefixes: progressPrefixes(place),
+      build: (kvs, problems) => progressOf(kvs, problems, place, revision || undefined),
+    },
     { deadlineMs: answersMs, signal },
   ).catch((cause: Error) => {
     throw failure(`may wait for the correction of another setting: ${cause.message}`, undefined, cause);
