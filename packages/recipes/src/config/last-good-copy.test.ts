@@ -198,6 +198,15 @@ test('an old deletion for an instance does not count as waiting', async () => {
   expect(await c.run(settings.progress(target, { revision }))).toMatchObject({ accepted: 1, refused: 0 });
 });
 
+test('the doctor offers no undo that would pair the old host with the new password', async () => {
+  await start();
+  await c.run(operations(client).config.import('cart', { name: 'a.yaml', text: 'host: new\nport: x' }, { force: true }));
+  await c.advance(1_500);
+  expect(await findings()).toMatchObject([{ command: expect.stringContaining('undo') }]);
+  await write('limit', 60);
+  expect(await findings()).toMatchObject([{ command: 'conclave config history cart' }]);
+});
+
 describe('a start beside an invalid setting', () => {
   /** Returns a schema that calls back when it refuses a limit. */
   const calling = (onRefusal: () => unknown) => schema.refine(async ({ limit }) => limit < 100 || ((await onRefusal()) && false));

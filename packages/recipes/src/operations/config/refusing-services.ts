@@ -37,7 +37,7 @@ export interface RefusingService {
   readonly issues: readonly SettingIssue[];
   /** Changes that a running process does not use, oldest first. */
   readonly waiting: readonly StoredChange[];
-  /** Revision of the one waiting change that the issues point to; undefined if there are several or none. */
+  /** Revision of the one waiting change that the issues point to, if its undo is safe. */
   readonly cause: bigint | undefined;
   /** Running processes that accept the settings that the others refuse. */
   readonly accepting: readonly ReportedProcess[];
@@ -112,7 +112,10 @@ function refusingAmong(kvs: readonly KeyValue[], reports: readonly ServiceReport
         return one.refusals.length === 0 && isCurrent(one, report.names) && invalid.some(hasIt);
       }),
     );
-    const found = { processes, failedStarts, issues, waiting, accepting, cause: further.length === 0 ? cause : undefined };
+    // An undo would also take back a new host, and then release the later change of its password.
+    const valid = waiting.filter((change) => !invalid.includes(change));
+    const splits = valid.some(({ revision }) => revision === cause) && valid.some(({ revision }) => revision !== cause);
+    const found = { processes, failedStarts, issues, waiting, accepting, cause: further.length === 0 && !splits ? cause : undefined };
     return [{ environment: names[0], service: names[1], total: all.length, ...found }];
   });
 }

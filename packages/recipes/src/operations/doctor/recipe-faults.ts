@@ -321,7 +321,7 @@ function cureOf({ environment, service, cause, accepting }: RefusingService): Pi
     const cure = `The cause is a schema or a variable that differs from that of ${others}, where the value is accepted. Deploy a schema that accepts it too, or set a value that all accept.`;
     return { cure, command: history };
   }
-  const cure = 'Correct the setting with conclave config set, undo its change, or deploy a schema that accepts it.';
+  const cure = `Correct the setting with conclave config set${cause === undefined ? '' : ', undo its change'}, or deploy a schema that accepts it.`;
   return { cure, command: cause === undefined ? history : `conclave changes undo ${cause}` };
 }
 
