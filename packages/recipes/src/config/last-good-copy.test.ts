@@ -292,10 +292,12 @@ describe('while a bad port holds up the changes', () => {
     expect(settings.state.issues).toEqual([]);
   });
 
-  test('a repeated unset fails too, while its deletion waits', async () => {
-    const unset = () => c.run(operations(client).config.unset('cart', 'limit'));
-    await expect(unset()).rejects.toMatchObject(waits);
-    await expect(unset()).rejects.toMatchObject({ ...waits, outcome: 'not-applied' });
+  test.for([
+    ['unset', () => operations(client).config.unset('cart', 'limit')],
+    ['import', () => operations(client).config.import('cart', { name: 'a.yaml', text: 'host: new' })],
+  ] as const)('a repeated %s fails too, while its change waits', async ([, change]) => {
+    await expect(c.run<unknown>(change)).rejects.toMatchObject(waits);
+    await expect(c.run<unknown>(change)).rejects.toMatchObject({ ...waits, outcome: 'not-applied' });
   });
 
   test('a change of another service does not wait', async () => {

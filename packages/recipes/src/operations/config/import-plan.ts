@@ -208,7 +208,7 @@ async function compare(client: Namespace, place: LayerAddress, { file, options }
     warnings.push(
       `no process that reads ${subjectOf(place)} reports, so none confirms the file${options.prune === true ? ', and nothing is pruned until one does' : ''}: ${await adviceWithoutReports(client, place, options)}`,
     );
-  if (layer.refusals.length > 0 && (options.preview === true || (!wait && writes.size === 0))) warnings.push(whyWaiting(layer.refusals));
+  if (layer.refusals.length > 0 && options.preview === true) warnings.push(whyWaiting(layer.refusals));
   const trial = trialAgainst(writes, place, stored);
   if (trial !== undefined) warnings.push(trial.message);
 

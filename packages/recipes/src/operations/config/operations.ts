@@ -314,7 +314,7 @@ export class ConfigOperations {
       const change = writes.size === 0 ? undefined : await writeChecked(client, edit, checked);
       const revision = change?.revision ?? 0n;
       await adopt({ ...checked, ...authorship });
-      if (wait !== true && change !== undefined) await assertInUse(client, change, checked);
+      if (wait !== true) await assertInUse(client, change ?? { place, revision, isDuringRefusal: layer.refusals.length > 0 }, checked);
       const result = { ...preview, revision: `${revision}` };
       if (wait !== true || layer.processes.length === 0) return result;
       const written = { layer, leaves, writes, revision, answered: () => this.wait(target, { revision, signal }) };
