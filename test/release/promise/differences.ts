@@ -13,4 +13,14 @@ export interface Difference {
   readonly expects?: Expectation;
 }
 
-export const differences: readonly Difference[] = [];
+export const differences: readonly Difference[] = [
+  {
+    page: 'docs/guides/observability.md',
+    step: 'Import `TracerProvider` from `@opentelemetry/sdk-trace`',
+    edits: {
+      '@opentelemetry/sdk-trace-base': '@opentelemetry/sdk-trace',
+      BasicTracerProvider: 'TracerProvider',
+      'SimpleSpanProcessor(new ConsoleSpanExporter())': 'SimpleSpanProcessor({ exporter: new ConsoleSpanExporter() })',
+    },
+  },
+];
