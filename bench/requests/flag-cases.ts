@@ -29,6 +29,8 @@ export interface FlagCase {
   readonly isShared?: boolean;
   readonly percent: number;
   readonly splitBy?: 'company';
+  /** Returns our context. Default: a plain object with texts. */
+  readonly contextOf?: (user: User) => object;
   /** Expected share of the users that get the flag, in percent. */
   readonly share: number;
 }
@@ -58,6 +60,23 @@ const staffTests: readonly Test[] = [
   { attribute: 'country', kind: 'in', values: ['de', 'at'] },
   { attribute: 'email', kind: 'endsWith', values: ['@example.com'] },
 ];
+
+/** Has its attributes as getters, like the model of an ORM. */
+class Model {
+  readonly #user: User;
+  constructor(user: User) {
+    this.#user = user;
+  }
+  get targetingKey(): string {
+    return this.#user.id;
+  }
+  get country(): string {
+    return this.#user.country;
+  }
+  get email(): string {
+    return this.#user.email;
+  }
+}
 
 export const evaluators = {
   staff: { and: [{ in: [{ var: 'country' }, ['de', 'at']] }, { ends_with: [{ var: 'email' }, '@example.com'] }] },
@@ -93,6 +112,23 @@ export const flagCases: readonly FlagCase[] = [
   { name: '25 % of the companies', ours: rollout({ percent: 25, splitBy: 'company' }), users, percent: 25, splitBy: 'company', share: 25 },
   { name: '25 %, ids are UUIDs', ours: quarter, users: usersWith(uuidOf), percent: 25, share: 25 },
   { name: '25 %, ids are not ASCII', ours: quarter, users: usersWith((at) => `jürgen-山田-${at}`), percent: 25, share: 25 },
+  {
+    name: '25 %, ids are numbers',
+    ours: quarter,
+    users: usersWith((at) => `${1_000_000 + 37 * at}`),
+    contextOf: (user) => ({ ...contextOf(user), targetingKey: Number(user.id) }),
+    percent: 25,
+    share: 25,
+  },
+  {
+    name: 'a model: a country, a mail suffix and 50 %',
+    ours: rollout({ when: { country: ['de', 'at'], email: { endsWith: '@example.com' } }, percent: 50 }),
+    users,
+    contextOf: (user) => new Model(user),
+    tests: staffTests,
+    percent: 50,
+    share: 12.5,
+  },
   { name: '25 %, with the hashing `text`', ours: { ...quarter, metadata: { fractionalHashing: 'text' } }, users, percent: 25, share: 25 },
   {
     name: 'all but two countries',

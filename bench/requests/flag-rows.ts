@@ -1,4 +1,4 @@
-import { flags } from '@conclave/recipes';
+import { type FlagContext, flags } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
 import { contextOf, evaluators, type FlagCase, flagCases } from './flag-cases.ts';
 import { peersOf } from './flag-peers.ts';
@@ -15,7 +15,7 @@ export async function flagRows(client: Client): Promise<readonly Row[]> {
   for (const [position, flag] of flagCases.entries()) {
     const key = `new-checkout-${position}`;
     await shop.set(key, flag.ours);
-    const contexts = flag.users.map(contextOf);
+    const contexts = flag.users.map(flag.contextOf ?? contextOf) as FlagContext[];
     const ours: Call = (at) => shop.boolean(key, false, contexts[at]);
     const others = await peersOf(key, flag);
     for (const [side, call] of Object.entries({ Conclave: ours, ...others })) await assertShare(side, call, flag);

@@ -234,6 +234,6 @@ async function contextIn(body: unknown): Promise<FlagContext> {
   }
   const context = isObject(content ?? {}) ? ((content as { readonly context?: unknown } | undefined)?.context ?? {}) : undefined;
   if (!isObject(context)) throw new TypeError('the body must be an object whose context is an object');
-  if (typeof (context['targetingKey'] ?? '') !== 'string') throw new TypeError('targetingKey must be text');
+  if (!['string', 'number'].includes(typeof (context['targetingKey'] ?? ''))) throw new TypeError('targetingKey must be text or a number');
   return context;
 }

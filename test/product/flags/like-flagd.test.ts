@@ -5,7 +5,8 @@
 // - `fractional` without an id gives null, also within an iterator, where flagd-core fails.
 // - `fractionalHashing: 'cbor'` selects a hashing that flagd-core does not have.
 // - Evaluators may refer to each other in any order, so flagd-core gets the rule without references.
-// - We do not copy a plain context, so a rule also sees its own attributes that are not enumerable.
+// - A rule sees what a context inherits, a bigint as text and a Set as a list. The `targetingKey` 0 is an id.
+// - A split by an object fails.
 // - A flag whose rule cannot be compiled is left out, even if it is disabled, and the message names its fault.
 // - A result that has no text gives an error in the details. flagd-core throws.
 // - `$flagd.timestamp` is the time of the client's runtime, and stands still in a snapshot.
@@ -15,7 +16,7 @@ import { startServer } from '@conclave/server';
 import { FlagdCore } from '@openfeature/flagd-core';
 import * as fc from 'fast-check';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
-import { answersOf, defaults, now, oddIds, randomContexts, randomFlags, runs, store } from './random-flags.ts';
+import { answersOf, defaults, now, oddIds, randomContexts, randomFlags, runs, spelledOut, splitsByObject, store } from './random-flags.ts';
 
 const silent = { debug() {}, info() {}, warn() {}, error() {} };
 let server: Awaited<ReturnType<typeof startServer>>;
@@ -63,8 +64,9 @@ test('random rules give the values and details of flagd-core, and their text nev
       return;
     }
     for (const context of all) {
+      if (splitsByObject(ours.details(flag.name, false, context))) continue;
       const expected = defaults.map((value) => {
-        const details = answerOf(oracle, flag.name, value, context);
+        const details = answerOf(oracle, flag.name, value, spelledOut(context));
         reasons.add(details.errorCode ?? details.reason);
         return details;
       });
@@ -85,8 +87,8 @@ test('an id of any length and type is placed where flagd-core places its text', 
     const definition = { state: 'ENABLED', variants, defaultVariant: 'v0', targeting: { fractional } } as const;
     await using ours = await flags(client, 'ids', { fixed: { größe: definition } });
     const oracle = flagdWith('größe', definition);
-    for (const id of oddIds) {
-      const isConverted = fractional !== buckets && ['number', 'bigint', 'boolean'].includes(typeof id);
+    for (const id of oddIds.filter((one) => Object.prototype.toString.call(one) !== '[object Object]')) {
+      const isConverted = Number.isFinite(id) || (fractional !== buckets && ['number', 'bigint', 'boolean'].includes(typeof id));
       const expected = oracle.resolve('string', 'größe', '', { targetingKey: (isConverted ? String(id) : id) as string });
       expect(ours.details('größe', '', { targetingKey: id as string }), String(id).slice(0, 40)).toEqual(expected);
     }

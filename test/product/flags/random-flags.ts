@@ -79,7 +79,7 @@ export const oddIds: readonly unknown[] = [
 const attributes = ['x', 'y', 'items', 'user', 'user.x', 'user.deep.x', 'items.0', 'items.length', 'x.length', 'absent', 'absent.x'];
 const attribute = mostly(
   of(...attributes, 'targetingKey', '$flagd.flagKey', '$flagd.timestamp'),
-  of('inherited', 'user.inherited', 'toString', 'constructor.name', '__proto__', 'dotted.name', '$flagd', '$flagd.x', 0, ...codeLike),
+  of('inherited', 'user.inherited', '\0', 'dotted.name', '$flagd', '$flagd.x', 0, ...codeLike),
 );
 const inItem = of('', '', '', 'x', 'current', 'accumulator', 'current.x', '../../x', '../../$flagd.flagKey', '$flagd.flagKey');
 
@@ -205,21 +205,10 @@ function replaceShared(rule: unknown, replace: (rule: unknown) => unknown): unkn
 
 /** Returns random contexts. @param isWild - whether ids can be numbers and booleans */
 export function randomContexts(isWild: boolean): fc.Arbitrary<FlagContext | undefined> {
-  const odd = of(
-    undefined,
-    Number.NaN,
-    -0,
-    Number.POSITIVE_INFINITY,
-    42n,
-    new Date(0),
-    [],
-    {},
-    ['a'],
-    [[1]],
-    new Set(['a']),
-    Object.create(null),
-  );
+  const odd = of(undefined, Number.NaN, -0, Number.POSITIVE_INFINITY, new Date(0), [], {}, ['a'], [[1]], Object.create(null));
   const value = mostly(scalar, odd);
+  // Only at the end of a path, because `missing` does not convert what it passes through.
+  const converted = mostly(value, of(42n, new Set(['a'])));
   const inheriting = (own: object): object => Object.assign(Object.create({ inherited: 'a', x: 'b', targetingKey: 'heir' }), own);
   const sparse = (fields: Record<string, Any>): Any => {
     const absent = Symbol('absent');
@@ -232,17 +221,42 @@ export function randomContexts(isWild: boolean): fc.Arbitrary<FlagContext | unde
     targetingKey: id,
     id,
     x: value,
-    y: value,
+    y: converted,
     version: mostly(version, value),
     comparison: of('=', '<', '~', ['>'], 'a'),
     weight: mostly(of(0, 1, 50, 100), value),
     items: mostly(list(mostly(value, sparse({ x: value })), 0, 4), value),
-    user: mostly(sparse({ x: value, deep: sparse({ x: value }) }), value),
+    user: mostly(sparse({ x: converted, deep: sparse({ x: converted }) }), value),
     'dotted.name': text,
     $flagd: of(undefined, { flagKey: 'other', timestamp: 1, x: 'a' }),
     [codeLike[0] as string]: text,
   });
   return fc.oneof({ arbitrary: context, weight: 20 }, of(undefined, {})) as fc.Arbitrary<FlagContext | undefined>;
+}
+
+/** Returns a context in the form that flagd-core and 0.9.0 read as we read the given one: without inheritance, bigints and Sets. */
+export function spelledOut(context: FlagContext | undefined): FlagContext | undefined {
+  const plain = (value: unknown): unknown => {
+    if (typeof value === 'bigint') return `${value}`;
+    if (Array.isArray(value) || value instanceof Set) return Array.from(value, plain);
+    if (typeof value !== 'object' || value === null || value instanceof Date) return value;
+    const fields = Object.entries(value).map(([name, part]) => [name, plain(part)]);
+    return Object.assign(Object.create(Object.getPrototypeOf(value)), Object.fromEntries(fields));
+  };
+  if (context === undefined) return undefined;
+  const { targetingKey, id } = context;
+  const isNumeric = Number.isFinite(targetingKey) || typeof targetingKey === 'bigint';
+  return {
+    ...Object.getPrototypeOf(context),
+    ...(plain(context) as object),
+    ...(id !== undefined && { id }),
+    ...(isNumeric && { targetingKey: `${targetingKey}` }),
+  };
+}
+
+/** Returns whether an evaluation has failed because its id is an object. flagd-core and 0.9.0 put all objects into one bucket. */
+export function splitsByObject({ errorMessage = '' }: FlagDetails<unknown>): boolean {
+  return errorMessage.includes('splits by an object');
 }
 
 /** Stores a flag by hand, so that nothing validates it. */

@@ -19,9 +19,9 @@ export interface FlagDefinition {
   readonly metadata?: Readonly<Record<string, string | number | boolean>> | undefined;
 }
 
-/** Attributes for targeting rules, such as those of a user. */
+/** Attributes for targeting rules, such as those of a user. A rule reads only those that it names, also through getters. */
 export interface FlagContext {
-  /** Identifies the user or other subject. Rules with percentages depend on it. */
-  readonly targetingKey?: string | undefined;
+  /** Identifies the user or other subject. Rules with percentages depend on it. A number counts as its text there. */
+  readonly targetingKey?: string | number | bigint | undefined;
   readonly [attribute: string]: unknown;
 }

@@ -1,21 +1,29 @@
 /** Compiles JsonLogic to a function. See "Evaluation" in ../DESIGN.md. */
 
-import { defaultMethods, LogicEngine } from 'json-logic-engine';
+import { Constants, defaultMethods, LogicEngine, splitPath } from 'json-logic-engine';
 import { isObject } from '../../core/json-text.ts';
 import type { FlagContext } from '../definition/flag-definition.ts';
 import { isConstantList, type Operation } from '../definition/rule.ts';
+import { givenAt, idTextOf, memberOf, plainOf } from './attributes.ts';
 import { isShared } from './evaluators.ts';
 import { operationFault } from './faults.ts';
-import { affixTest, type Operator, type Subject, split, twoParts, versionTest } from './operators.ts';
+import { affixTest, joined, type Operator, type Subject, split, twoParts, versionTest } from './operators.ts';
 import { type Compared, comparedIn } from './type-check.ts';
 
 export { Subject } from './operators.ts';
 
 /**
  * Place within a rule. `logic` is the rule itself, and what only {@link logical} operators enclose. `item` is within an operator that gives
- * its inner rule other data than the context, such as `some`. Any other place is a `value`.
+ * its inner rule other data than the context, such as `some`. The result at an `id` goes to the hash of `fractional`, and that at an
+ * `id-part` is joined into such an id. Any other place is a `value`.
  */
-type Scope = 'logic' | 'value' | 'item';
+type Scope = 'logic' | 'value' | 'item' | 'id' | 'id-part';
+
+/** The members of the engine's state that an operator needs while it is compiled. */
+interface Building {
+  readonly insideIterator?: boolean;
+  compile(code: TemplateStringsArray, ...parts: readonly unknown[]): unknown;
+}
 
 /** Code of a rule. It is `deterministic` if the engine has computed its result already. */
 type Built = ((context: object) => unknown) & { readonly deterministic: boolean };
@@ -25,10 +33,21 @@ const logical: ReadonlySet<string> = new Set(['if', 'and', 'or', '!', '!!']);
 const iterators: ReadonlySet<string> = new Set(['all', 'every', 'filter', 'map', 'none', 'reduce', 'some']);
 /** Operators whose later arguments all have it. */
 const chains: ReadonlySet<string> = new Set(['pipe', 'try']);
+/** Converts an attribute for its place. An id stays as it was passed, so that it keeps its bucket. */
+const conversions: Readonly<Record<Scope, (given: unknown) => unknown>> = {
+  logic: plainOf,
+  value: plainOf,
+  item: plainOf,
+  id: (given) => given,
+  'id-part': (given) => (typeof given === 'object' && given !== null ? idTextOf(given, joined) : given),
+};
 /** Length from which a list is kept out of the code, which would build it at each evaluation. */
 const longList = 8;
 /** Name of the time for `missing`, whose code for a name with a dot gives other results within a comparison or a text. */
 const undottedTime = '$conclaveTime';
+
+/** Key under which a view has a copy of its context, for a rule that takes all of it. */
+const wholeContext = Symbol('whole context');
 
 /** Number of operations up to which a rule has evaluators written out where their neighbours can matter. */
 const writtenOutMax = 200;
@@ -52,9 +71,10 @@ export class CompiledRule {
   readonly #evaluators = new Set<CompiledRule>();
   #callCount = 0;
   #isTimed = false;
-  /** Set if it may read `$flagd` by a name that is computed, or as part of the whole context. */
-  #needsCopy = false;
-  #hasUndottedTime = false;
+  /** Set if it may read `$flagd` or outer data by a name that is computed, or as part of the whole context. */
+  #readsAnyName = false;
+  /** Set if the engine itself reads the context: for `missing`, or by a name that is computed. */
+  #needsView = false;
   #fault: string | undefined;
   readonly compared: readonly Compared[];
 
@@ -94,21 +114,16 @@ export class CompiledRule {
     const outer = running;
     running = subject;
     try {
-      return this.#run(this.#needsCopy ? this.#copyOf(context, subject) : context);
+      return this.#run(this.#needsView ? viewOf(context, subject) : context);
     } finally {
       running = outer;
     }
   }
 
-  #copyOf(context: FlagContext, { name, seconds }: Subject): object {
-    const copy = { ...context, $flagd: { flagKey: name, timestamp: seconds } };
-    return this.#hasUndottedTime ? Object.assign(copy, { [undottedTime]: seconds }) : copy;
-  }
-
   /** Returns a part of the rule for the engine, with calls of prepared functions in place of the operations that have one. */
   #prepared(part: unknown, scope: Scope): unknown {
     if (Array.isArray(part)) {
-      if (!isConstantList(part)) return part.map((inner) => this.#prepared(inner, scope));
+      if (!isConstantList(part)) return part.map((inner) => this.#prepared(inner, scope === 'id' ? 'value' : scope));
       return part.length < longList ? part : this.#call(() => part, [], true);
     }
     // `{}` is data, and the engine refuses an object with several operators.
@@ -120,7 +135,7 @@ export class CompiledRule {
       if ('thrown' in evaluator) {
         if (this.#operations.length > writtenOutMax) throw evaluator.thrown;
       } else {
-        const hidesOuterData = scope === 'item' && evaluator.#needsCopy;
+        const hidesOuterData = scope === 'item' && evaluator.#readsAnyName;
         if (!hidesOuterData) return this.#callEvaluator(evaluator);
       }
     }
@@ -170,14 +185,10 @@ export class CompiledRule {
         return this.#call((item) => values.has(item[0]), this.#preparedArguments(operator, [first], scope), true);
       }
       case 'var':
-        if (scope === 'item' || (first !== '$flagd.flagKey' && first !== '$flagd.timestamp')) return this.#noteReads([first], scope);
-        this.#isTimed ||= first === '$flagd.timestamp';
-        // The engine checks the types in a comparison differently beside a `var`, so this stays one, of a name that no context has.
-        return { var: ['\0', this.#call(first === '$flagd.flagKey' ? () => subjectOf().name : () => subjectOf().seconds)] };
+        return this.#preparedVariable(given, scope);
       case 'missing':
         this.#noteReads(args, scope);
         if (!args.includes('$flagd.timestamp')) return undefined;
-        this.#hasUndottedTime = true;
         return {
           missing: this.#preparedArguments(
             operator,
@@ -188,6 +199,8 @@ export class CompiledRule {
       case 'missing_some':
         return this.#noteReads(Array.isArray(second) ? second : [undefined], scope);
       case 'val':
+        this.#noteReads([undefined], scope);
+        return this.#converted({ val: this.#preparedArguments(operator, given, scope) }, scope);
       case 'exists':
         return this.#noteReads([undefined], scope);
       default:
@@ -197,35 +210,75 @@ export class CompiledRule {
     }
   }
 
+  /** Returns undefined for the whole item of an iterator, which was converted with its list. */
+  #preparedVariable(given: unknown, scope: Scope): object | undefined {
+    const args: readonly unknown[] = Array.isArray(given) ? given : [given];
+    const [name] = args;
+    if (scope !== 'item' && name === '$flagd.flagKey') return this.#read(() => subjectOf().name);
+    if (scope !== 'item' && name === '$flagd.timestamp') {
+      this.#isTimed = true;
+      return this.#read(() => subjectOf().seconds);
+    }
+    if (scope === 'item' && name === '') return undefined;
+    const prepared = this.#preparedArguments('var', given, scope);
+    if (!isPlainName(name, scope) || args.length > 2) {
+      this.#noteReads([name], scope);
+      return this.#converted({ var: prepared }, scope);
+    }
+    const path = splitPath(String(name));
+    const convert = conversions[scope];
+    return this.#read((context) => convert(givenAt(context, path)), Array.isArray(prepared) ? prepared[1] : null);
+  }
+
+  /** Returns an operation that converts an attribute that the engine has read. */
+  #converted(operation: object, scope: Scope): object {
+    const convert = conversions[scope];
+    return this.#call((given) => convert(Object(given[0])[wholeContext] ?? given[0]), [operation], true);
+  }
+
+  /** Returns an operation that the engine treats like its own `var`, with `read` in place of the lookup. */
+  #read(read: (context: unknown) => unknown, fallback: unknown = null): object {
+    const name = `call${this.#callCount++}`;
+    const direct = Object.assign(read, { [Constants.Sync]: true });
+    this.#engine.addMethod(name, {
+      method([otherwise]: readonly unknown[], context: unknown) {
+        const value = read(context);
+        return value === undefined ? otherwise : value;
+      },
+      deterministic: (_: unknown, { insideIterator }: Building) => insideIterator,
+      // The engine's `var` leaves its value in `prev`, which changes how the comparison around it checks the types.
+      compile: ([otherwise]: readonly unknown[], state: Building) => state.compile`(prev = ${direct}(context) ?? ${otherwise})`,
+    } as never);
+    return { [name]: [fallback] };
+  }
+
   /** Keeps the two parts of an id apart, if `cat` joins two attributes and the result goes straight to `fractional`. */
   #preparedId(id: unknown): unknown {
     const [[operator, given] = [], ...more] = isObject(id) && !isShared(id) ? Object.entries(id) : [];
-    if (!Array.isArray(given) || more.length > 0) return this.#prepared(id, 'value');
+    if (!Array.isArray(given) || more.length > 0) return this.#prepared(id, 'id');
     if (operator === 'if' && given.length === 3)
       return { if: [this.#prepared(given[0], 'value'), this.#preparedId(given[1]), this.#preparedId(given[2])] };
     const isPair = operator === 'cat' && given.length === 2 && given.every((part) => typeof Object(part).var === 'string');
-    return isPair ? this.#call(twoParts, this.#preparedArguments(operator, given, 'value')) : this.#prepared(id, 'value');
+    return isPair ? this.#call(twoParts, this.#preparedArguments(operator, given, 'id')) : this.#prepared(id, 'id');
   }
 
   #preparedArguments(operator: string, given: unknown, outer: Scope): unknown {
-    const scope = outer === 'logic' && !logical.has(operator) ? 'value' : outer;
+    const count = Array.isArray(given) ? given.length : 1;
+    const preparedAt = (part: unknown, at = 0): unknown => this.#prepared(part, scopeOfArgument(operator, outer, { at, count }));
     if (operator === 'preserve') return given;
     if (operator === 'eachKey' && isObject(given))
-      return Object.fromEntries(Object.entries(given).map(([name, part]) => [name, this.#prepared(part, scope)]));
-    if (!Array.isArray(given)) return this.#prepared(given, scope);
+      return Object.fromEntries(Object.entries(given).map(([name, part]) => [name, preparedAt(part)]));
+    if (!Array.isArray(given)) return preparedAt(given);
     // The engine would take a list from a call for the list of arguments.
     if (given.length === 1 && Array.isArray(given[0]) && isConstantList(given[0])) return given;
-    const isInner = (at: number): boolean => (at === 1 && iterators.has(operator)) || (at > 0 && chains.has(operator));
-    return given.map((part, at) => this.#prepared(part, isInner(at) ? 'item' : scope));
+    return given.map(preparedAt);
   }
 
-  /** Notes whether one of the names may reach `$flagd`. */
+  /** Notes that the engine reads these names itself, and whether one of them may reach `$flagd`. */
   #noteReads(names: readonly unknown[], scope: Scope): undefined {
-    const isPlain = (name: unknown): boolean =>
-      typeof name === 'number' ||
-      (typeof name === 'string' && !name.includes('../') && (scope === 'item' || (name !== '' && !name.startsWith('$flagd'))));
-    if (names.every(isPlain)) return;
-    this.#needsCopy = true;
+    this.#needsView = true;
+    if (names.every((name) => isPlainName(name, scope))) return;
+    this.#readsAnyName = true;
     this.#isTimed = true;
   }
 
@@ -233,8 +286,8 @@ export class CompiledRule {
     this.#evaluators.add(evaluator);
     this.#fault ||= evaluator.#fault;
     this.#isTimed ||= evaluator.#isTimed;
-    this.#needsCopy ||= evaluator.#needsCopy;
-    this.#hasUndottedTime ||= evaluator.#hasUndottedTime;
+    this.#needsView ||= evaluator.#needsView;
+    this.#readsAnyName ||= evaluator.#readsAnyName;
     const run = evaluator.#run;
     return this.#call((_, context) => run(context), [], run.deterministic);
   }
@@ -249,6 +302,35 @@ export class CompiledRule {
     this.#engine.addMethod(name, operator, { deterministic: isPure });
     return { [name]: args };
   }
+}
+
+function scopeOfArgument(operator: string, outer: Scope, { at, count }: { readonly at: number; readonly count: number }): Scope {
+  if (outer === 'item' || (at === 1 && iterators.has(operator)) || (at > 0 && chains.has(operator))) return 'item';
+  if (operator === 'fractional') return at === 0 ? 'id' : 'value';
+  if (outer === 'logic') return logical.has(operator) ? outer : 'value';
+  if (outer === 'value') return outer;
+  if (operator === 'cat') return 'id-part';
+  const isLast = at === count - 1;
+  const isResult =
+    operator === 'or' || operator === '??' || (operator === 'and' && isLast) || (operator === 'if' && (at % 2 === 1 || isLast));
+  return isResult ? outer : 'value';
+}
+
+/** Returns whether a name is a constant, and leads neither to `$flagd` nor to outer data. */
+function isPlainName(name: unknown, scope: Scope): boolean {
+  if (typeof name !== 'string') return typeof name === 'number';
+  return !name.includes('../') && (scope === 'item' || (name !== '' && !name.startsWith('$flagd')));
+}
+
+/** Returns what the engine reads in place of a context: its attributes, and the flag's name and time, which no attribute can replace. */
+function viewOf(context: FlagContext, { name, seconds }: Subject): object {
+  const $flagd = { flagKey: name, timestamp: seconds };
+  const get = (_: object, key: string | symbol): unknown => {
+    if (key === wholeContext) return { ...context, $flagd };
+    if (key === '$flagd') return $flagd;
+    return key === undottedTime ? seconds : memberOf(context, key as string);
+  };
+  return new Proxy({}, { get, has: (_, key) => Object.hasOwn(context, key) || get(context, key) !== undefined });
 }
 
 /** flagd-core fails here, and callers get their defaults. A result would move users. */

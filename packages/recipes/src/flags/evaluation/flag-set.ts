@@ -2,6 +2,7 @@ import type { JsonValue } from '@conclave/sdk';
 import type { StoredKey } from '../../core/key-store.ts';
 import type { FlagType } from '../definition/declaration.ts';
 import type { FlagContext } from '../definition/flag-definition.ts';
+import { ContextFault } from './attributes.ts';
 import type { CompiledRule, Subject } from './compiled-rule.ts';
 
 /** Value of a flag with its origin, as in the OpenFeature specification. */
@@ -122,13 +123,13 @@ export class FlagSet {
     if (flag === undefined) return this.#missing(name, defaultValue);
     const { rule, metadata: flagMetadata } = flag;
     if (flag.state === 'DISABLED') return { value: defaultValue, reason: 'DISABLED', flagMetadata };
-    let matched: string | undefined | null;
+    let matched: string | undefined | Failure;
     try {
       matched = rule && variantByRule(flag, rule, context, wall);
     } catch (error) {
       return { ...failed(flag, defaultValue, 'GENERAL', String(error)), flagMetadata: {} };
     }
-    if (matched === null) return failed(flag, defaultValue, 'GENERAL', `Error evaluating targeting rule for flag '${name}'`);
+    if (typeof matched === 'object') return failed(flag, defaultValue, 'GENERAL', matched.message);
     const variant = matched ?? flag.defaultVariant;
     if (variant === undefined) return { value: defaultValue, reason: 'DEFAULT', flagMetadata };
     const value = flag.variants.get(variant);
@@ -165,7 +166,7 @@ export class FlagSet {
     const flag = this.#init.compiled.get(name);
     if (flag === undefined || flag.state === 'DISABLED' || this.#init.killed.has(name)) return undefined;
     const matched = flag.rule && variantByRule(flag, flag.rule, context, wall);
-    const variant = matched === null ? undefined : (matched ?? flag.defaultVariant);
+    const variant = typeof matched === 'object' ? undefined : (matched ?? flag.defaultVariant);
     return variant !== undefined && flag.variants.has(variant) ? variant : undefined;
   }
 
@@ -180,24 +181,26 @@ export class FlagSet {
   }
 }
 
-/** Returns undefined if the rule chooses no variant, and null if it fails. @throws if its result cannot be converted to text */
+interface Failure {
+  readonly message: string;
+}
+
+/** Returns undefined if the rule chooses no variant. @throws if its result cannot be converted to text */
 function variantByRule(
   flag: CompiledFlag,
   rule: CompiledRule,
   given: FlagContext | undefined,
   wall: () => number,
-): string | undefined | null {
+): string | undefined | Failure {
   let result: unknown;
-  let context: FlagContext | undefined;
+  const context = given ?? {};
   try {
-    // Only own attributes count, so an instance of a class is copied.
-    context = given !== undefined && given !== null && Object.getPrototypeOf(given) === Object.prototype ? given : { ...given };
     result = rule.evaluate(flag.subject, context, wall);
-  } catch {
-    // The caller reports the failure. What the engine throws, such as NaN, would explain nothing.
-    return null;
+  } catch (error) {
+    // What the engine throws, such as NaN, would explain nothing.
+    return error instanceof ContextFault ? error : { message: `Error evaluating targeting rule for flag '${flag.subject.name}'` };
   } finally {
-    if (context !== undefined) flag.checkTypes?.(given ?? context);
+    flag.checkTypes?.(context);
   }
   return typeof result === 'string' ? result : (result as number | undefined)?.toString();
 }

@@ -1,12 +1,14 @@
 /** The operators that flagd adds to JsonLogic. Each prepares the constant parts of its rule once. */
 
+import { isDate } from 'node:util/types';
 import { coerce, compare, parse, type SemVer } from 'semver';
 import { bucketsFault } from '../definition/fractional.ts';
 import { operationsIn } from '../definition/rule.ts';
+import { givenAt, idTextOf, memberOf, plainOf } from './attributes.ts';
 import { BucketHash } from './bucket-hash.ts';
 
 /** Gets the values of its arguments. */
-export type Operator = (given: readonly unknown[], context: { readonly targetingKey?: unknown }) => unknown;
+export type Operator = (given: readonly unknown[], context: object) => unknown;
 
 /** Flag whose rule is being evaluated. Operators get it at run time, because flags share the code of an evaluator. */
 export class Subject {
@@ -123,9 +125,12 @@ class TwoParts {
   }
 }
 
+/** Converts a value as the engine's `cat` does. */
+// biome-ignore lint/style/useTemplate: unlike a template, `+` prefers `valueOf`
+export const joined = (value: unknown): string => '' + (value as string);
+
 /** Stands for such a `cat` in the id of `fractional`. */
-// biome-ignore lint/style/useTemplate: the engine converts an object with `+`, which prefers `valueOf`
-export const twoParts: Operator = (given) => new TwoParts('' + (given[0] as string), '' + (given[1] as string));
+export const twoParts: Operator = (given) => new TwoParts(joined(given[0]), joined(given[1]));
 
 /** Shares of a `fractional` rule. */
 class Buckets {
@@ -172,7 +177,7 @@ export function split({ id, constant, refuse }: Split, subjectOf: () => Subject)
     const [first] = given;
     const isFirstBucket = Array.isArray(first);
     const isImplicit = isFirstBucket || given.length === 0;
-    const hash = isImplicit ? implicitHash(context.targetingKey || undefined, subject) : explicitHash(first, subject);
+    const hash = isImplicit ? implicitHash(targetingKeyOf(context), subject) : explicitHash(first, subject);
     if (!isImplicit && first !== null) for (const part of parts) if (part.misses >= 0) checkPart(part, context, subject);
     if (hash === undefined) return null;
     refuse?.();
@@ -181,15 +186,20 @@ export function split({ id, constant, refuse }: Split, subjectOf: () => Subject)
   };
 }
 
+/** Returns undefined for an empty id. A number counts as its text, so that 0 is a user too. */
+function targetingKeyOf(context: object): unknown {
+  const id = memberOf(context, 'targetingKey');
+  return Number.isFinite(id) || typeof id === 'bigint' ? `${id}` : id || undefined;
+}
+
 function implicitHash(id: unknown, subject: Subject): number | undefined {
   if (isMissing(id, subject, 'a targetingKey')) return undefined;
-  if (!subject.isCbor)
-    return subject.start
-      .copy()
-      .add(`${id as string}`)
-      .result();
-  if (typeof id === 'string') return subject.start.copy().addCbor(id).result();
-  subject.onFault('its rule fractional needs a targetingKey that is text');
+  if (!subject.isCbor) return subject.start.copy().add(idTextOf(id, String)).result();
+  const text = plainOf(id);
+  if (typeof text === 'string') return subject.start.copy().addCbor(text).result();
+  // Fails the evaluation for an object that has no text.
+  idTextOf(text, String);
+  subject.onFault('its rule fractional needs a targetingKey that is text or a number');
   return undefined;
 }
 
@@ -197,10 +207,17 @@ function explicitHash(id: unknown, subject: Subject): number | undefined {
   if (isMissing(id, subject, 'the attribute that it splits by')) return undefined;
   if (id instanceof TwoParts)
     return (subject.isCbor ? new BucketHash().addCborText(id.first, id.second) : new BucketHash().add(id.first).add(id.second)).result();
-  if (subject.isCbor) return new BucketHash().addCbor(id).result();
-  if (typeof id !== 'object') return new BucketHash().add(`${id as string}`).result();
+  if (subject.isCbor) return new BucketHash().addCbor(isOpaque(id) ? idTextOf(plainOf(id), String) : id).result();
+  const plain = plainOf(id);
+  if (typeof plain !== 'object') return new BucketHash().add(`${plain as string}`).result();
+  idTextOf(plain, String);
   subject.onFault('its rule fractional needs text or a number to split by');
   return undefined;
+}
+
+/** Returns whether CBOR, which encodes the fields of an object, would give the same bytes for all objects of its class. */
+function isOpaque(id: unknown): boolean {
+  return typeof id === 'object' && !Array.isArray(id) && Object.keys(id as object).length === 0 && !isDate(id);
 }
 
 function isMissing(id: unknown, subject: Subject, needed: string): boolean {
@@ -211,8 +228,7 @@ function isMissing(id: unknown, subject: Subject, needed: string): boolean {
 
 /** Reports a part of an id that no context has had, because `cat` silently builds an id without it. */
 function checkPart(part: { readonly names: readonly string[]; misses: number }, context: object, { onFault }: Subject): void {
-  const attribute = (name: string): unknown => name.split('.').reduce<unknown>((inner, step) => Object(inner)[step], context);
-  if (part.names.some((name) => (attribute(name) ?? '') !== '')) part.misses = -1;
+  if (part.names.some((name) => (givenAt(context, name.split('.')) ?? '') !== '')) part.misses = -1;
   else if (++part.misses === missesMax)
     onFault(`its rule fractional puts different users into one bucket, because no context has had ${part.names.join(' or ')}`);
 }

@@ -1,5 +1,6 @@
 import type { FlagContext } from '../definition/flag-definition.ts';
 import type { Operation } from '../definition/rule.ts';
+import { givenAt, plainOf } from './attributes.ts';
 
 interface Constants {
   readonly values: ReadonlySet<unknown>;
@@ -44,8 +45,7 @@ export function typeCheckOf(
 
 function findIn(context: FlagContext, { path, isList, lookalikes }: Compared): unknown {
   try {
-    let value: unknown = context;
-    for (const name of path) value = (value as Record<string, unknown> | undefined)?.[name];
+    const value = plainOf(givenAt(context, path));
     if (isList) return Array.isArray(value) ? value.find((item) => lookalikes.has(item)) : undefined;
     return lookalikes.has(value) ? value : undefined;
   } catch {
@@ -85,9 +85,9 @@ function constantsOf(list: readonly unknown[]): Constants {
   return { values, lookalikes: new Set(list.flatMap(inOtherTypes).filter((one) => !values.has(one))) };
 }
 
-/** Returns the text, number, bigint and boolean that are written like a constant. */
+/** Returns the text, number and boolean that are written like a constant. */
 function inOtherTypes(constant: unknown): readonly unknown[] {
   if (typeof constant !== 'string' && typeof constant !== 'number' && typeof constant !== 'boolean') return [];
   const text = String(constant);
-  return [text, Number(text), true, false, ...(/^-?\d+$/.test(text) ? [BigInt(text)] : [])].filter((one) => String(one) === text);
+  return [text, Number(text), true, false].filter((one) => String(one) === text);
 }
