@@ -18,9 +18,13 @@ const fieldReader =
   /^[^(]*\(\)\{return(?:this\.(#[\p{ID_Continue}$]+)|([\w$]+)\.get\(this\)|\w*private\w*get\(this,([\w$]+)(?:,"f")?\))\}$/giu;
 
 /** Emits a part of a value when it changes. Compares snapshots, so a subscriber may modify what it gets. */
-export function selectFrom<T, Part>(live: LiveValue<T>, client: Pick<Namespace, 'feed'>, pick: (value: T) => Part): Feed<Part> {
-  const read = (value: T): Part => {
-    const part = pick(value);
+export function selectFrom<T, Part>(
+  live: LiveValue<T>,
+  client: Pick<Namespace, 'feed'>,
+  pick: (value: T, again: () => void) => Part,
+): Feed<Part> {
+  const read = (value: T, again: () => void): Part => {
+    const part = pick(value, again);
     snapshotOf(part);
     return part;
   };

@@ -155,8 +155,8 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   }
 
   /**
-   * Emits the current result of `pick`, then each new one when flags change. Skips equal results.
-   * Does not emit when only the time has changed, although a rule can read it as `$flagd.timestamp`.
+   * Emits the current result of `pick`, then each new one when flags change. Skips equal results. While `pick` reads a flag whose rule
+   * depends on the time, it is also called each second.
    *
    * @example
    * ```ts
@@ -166,7 +166,21 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
    */
   select<Part>(pick: (flags: FlagReader<Declared>) => Part): Feed<Part> {
     assertValue('the argument of select', pick, aFunction);
-    return selectFrom(this.#init.current, this.#init.client, (set) => pick(this.#snapshotOf(set)));
+    const { client, current } = this.#init;
+    /** Subscriptions whose timer runs. */
+    const timed = new Set<() => void>();
+    return selectFrom(current, client, (set, again) => {
+      let hasReadClock = false;
+      const part = pick(this.#snapshotOf(set, () => (hasReadClock = true)));
+      if (!hasReadClock || timed.has(again)) return part;
+      timed.add(again);
+      const onSecond = (): void => {
+        timed.delete(again);
+        again();
+      };
+      client.runtime.timer(1_000 - (client.runtime.wall() % 1_000), onSecond, { background: true });
+      return part;
+    });
   }
 
   /**
@@ -376,13 +390,14 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
     return this.close();
   }
 
-  #snapshotOf(set: FlagSet): FlagReader<Declared> {
+  /** @param onClock - called when a rule reads the time */
+  #snapshotOf(set: FlagSet, onClock?: () => void): FlagReader<Declared> {
     const at = this.#init.client.runtime.wall();
-    return new FlagReader(
-      () => set,
-      () => at,
-      this.#init.declaration,
-    );
+    const wall = (): number => {
+      onClock?.();
+      return at;
+    };
+    return new FlagReader(() => set, wall, this.#init.declaration);
   }
 
   #writeQueued<Options extends Authorship>(

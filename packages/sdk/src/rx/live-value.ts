@@ -97,11 +97,17 @@ export class LiveValue<T> {
   /**
    * Emits a part of the value: the current one, then each new one. Skips equal values. A slow loop gets only the latest.
    *
+   * @param pick - gets a function that makes this subscription pick again, for a part that also depends on something else
    * @param isEqual - a cheaper comparison, for large values
    */
-  feed<Part>(client: FeedHost, pick: (value: T) => Part, isEqual: (one: Part, other: Part) => boolean = isDeepStrictEqual): Feed<Part> {
+  feed<Part>(
+    client: FeedHost,
+    pick: (value: T, again: () => void) => Part,
+    isEqual: (one: Part, other: Part) => boolean = isDeepStrictEqual,
+  ): Feed<Part> {
     return client.feed<Part>((sink) => {
-      const follower = new PartFollower(() => pick(this.#value), sink, isEqual);
+      const again = (): void => void (this.#followers.has(follower) && !this.#isEnded && follower.notify());
+      const follower: PartFollower<Part> = new PartFollower(() => pick(this.#value, again), sink, isEqual);
       return { cancel: this.#follow(follower), pause: () => follower.pause(), resume: () => follower.resume() };
     });
   }
