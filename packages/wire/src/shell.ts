@@ -20,6 +20,29 @@ export function checkingPipes(line: string, subject: string): { readonly line: s
   );
 }
 
+/**
+ * Returns whether a pipe stands after `!` or in a condition, where its failure can make the line succeed. Skips `$(…)`, which is used
+ * for its output.
+ */
+export function hasPipeInCondition(line: string): boolean {
+  let bare = line.replace(/\\\n/g, '').replace(/\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\{[^}]*\}|[<>][&|]|&>|(?<!\S)#.*?$/gms, '_');
+  while (/\$\([^()]*\)/.test(bare)) bare = bare.replace(/\$\([^()]*\)/g, '_');
+  /** Open groups, conditions and negations, innermost last. */
+  const open: string[] = [];
+  let isCommandNext = true;
+  for (const [token] of bare.matchAll(/\|\||&&|[|&;()\n]|[^\s|&;()]+/g)) {
+    if (token === '|' && open.some((one) => one !== 'group')) return true;
+    const word: string = isCommandNext ? token : '';
+    if (/^(\|\||&&|[&;)\n])$/.test(token) && open.at(-1) === 'negation') open.pop();
+    if (token === '(' || word === '{') open.push('group');
+    if (word === '!') open.push('negation');
+    if (/^(if|elif|while|until)$/.test(word)) open.push('condition');
+    if (token === ')' || word === '}' || (/^(then|do)$/.test(word) && open.at(-1) === 'condition')) open.pop();
+    isCommandNext = /^[|&;()\n]/.test(token) || /^([!{}]|if|elif|while|until|then|else|do)$/.test(word);
+  }
+  return false;
+}
+
 /** Ignores a `|` that is escaped, a part of `||` or `>|`, or in quotes that hold no command. */
 function hasPipe(line: string): boolean {
   const inert = isPosix ? /\\.|'[^']*'|"(?:\\.|[^"\\])*"|[|>]\|/gs : /\^.|"[^"]*"|\|\|/gs;

@@ -4,7 +4,7 @@ import { once } from 'node:events';
 import { accessSync, constants, statSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { stripVTControlCharacters } from 'node:util';
-import { checkingPipes } from '@conclave/wire/internal/shell';
+import { checkingPipes, hasPipeInCondition } from '@conclave/wire/internal/shell';
 import { Failure, fileProblemOf } from '../failure.ts';
 import { shellPath } from './launch.ts';
 import { machineTime, markVariable, ProcessTree } from './process-tree.ts';
@@ -15,6 +15,8 @@ const graceMs = 1_000;
 const drainMs = 500;
 const keptCharacters = 8_192;
 const shownLinesMax = 5;
+/** Exit code of a shell whose program has died of SIGPIPE. */
+const brokenPipe = 141;
 const hasShell = process.platform !== 'win32';
 
 /** Line for a shell that decides whether a stage passes. It gets no input. */
@@ -74,7 +76,10 @@ export class Check {
       child.stderr.destroy();
     }
     if (child.exitCode === 0) return this.onOutput?.(lastLines(output.stderr), true);
-    const last = lastLines(output.both).at(-1);
+    const last =
+      child.exitCode === brokenPipe
+        ? 'a reader in its pipe, such as grep -q or head, has ended early: use one that reads everything, such as grep -c'
+        : lastLines(output.both).at(-1);
     // Two pipes do not keep the order of lines that are written at the same moment, so the last line of each is shown.
     const others = [...lastLines(output.stderr), ...lastLines(output.stdout).slice(-1)].filter((line) => line !== last);
     this.onOutput?.(others, false);
@@ -91,6 +96,12 @@ function assertRunnable(line: string, env: NodeJS.ProcessEnv): void {
   const syntax = spawnSync(shellPath, ['-n', '-c', '--', line], { env, encoding: 'utf8' });
   if (syntax.error !== undefined) throw new Failure('no-program', `--check needs ${shellPath}: ${fileProblemOf(syntax.error)}`);
   if (syntax.status !== 0) throw new Failure('usage', `--check is not a valid line for a shell: ${syntax.stderr.trim()}`);
+  if (hasPipeInCondition(line))
+    throw new Failure(
+      'usage',
+      '--check has a pipe after ! or in a condition, so it could pass although a program of that pipe has failed',
+      `Let the last program decide, as in: cat app.log | awk '/ERROR/ { found = 1 } END { exit found }'`,
+    );
   // Only the shell knows the meaning of any other first word, such as one with a variable.
   const [, plain, quoted] = /^\s*(?:([\w@%+:,./-]+)|'([^']+)')(?=$|[\s;|&])(?!\s*\()/.exec(line) ?? [];
   const file = plain ?? quoted;
