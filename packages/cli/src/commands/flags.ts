@@ -1,5 +1,6 @@
 import type { FlagDefinition, PlainFlag } from '@conclave/recipes';
 import type { FlagFilter, FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
+import { isConclaveError } from '@conclave/sdk';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { assertPermitted, Failure, failureOf, nearest, notFound } from '../failure.ts';
@@ -442,8 +443,11 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
   const listed = all.flags.find(({ name }) => name === flag);
   const old = listed !== undefined && isRemoved(listed) ? undefined : listed;
   if (old === undefined) assertPermitted(all);
-  else assertSameType(old, value);
-  const [difference] = (await flags.import(project, { flags: { [flag]: value } }, { preview: true, ...cli.request })).differences;
+  const preview = await flags.import(project, { flags: { [flag]: value } }, { preview: true, ...cli.request }).catch((error: unknown) => {
+    if (old !== undefined && isConclaveError(error, 'invalid-value')) assertSameType(old, value);
+    throw error;
+  });
+  const [difference] = preview.differences;
   const hide = await cli.hider();
   const shown = brief(JSON.stringify(hide({ name: flag, definition: null, value }).value));
   const data = { flag: old ?? null, definition: difference?.value ?? old?.definition };
@@ -474,7 +478,7 @@ function warnIfSimilar(flag: string, { flags }: FlagList, cli: Context): void {
   if (similar !== undefined) cli.terminal.warn(`the flag ${flag} is new, and ${similar} exists: check the name`);
 }
 
-/** Refuses a value that the callers of the flag would ignore in favour of their defaults. */
+/** Words the refusal of another type for the command line. */
 function assertSameType({ name, definition }: FlagInfo, value: PlainFlag): void {
   const [stored = value] = Object.values(definition?.variants ?? {});
   if (typeof stored === typeof value) return;

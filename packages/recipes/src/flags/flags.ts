@@ -200,7 +200,7 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
   /**
    * Validates a flag and writes it. `undefined` removes it. Resolves with the revision, once the flag is in use. A killed flag
    * stays killed. A boolean, number or text is the value for everyone, as in a file: it replaces the variants, rules and metadata,
-   * and keeps the description. Only a whole definition can change the type of a flag.
+   * and keeps the description. It can change the type of the flag only to the one that all reporting applications declare.
    *
    * @throws ConclaveError `invalid-value` for a flag that is invalid, names an unknown variant, or refers to a missing evaluator, and for
    * a plain value of another type; `conflict`, `unavailable`, `deadline-exceeded`, …

@@ -10,11 +10,12 @@ import { adopt, type ManualChange, manualChanges } from '../../core/journal/manu
 import { assertKeptAsJson, isTooDeep, parseJson } from '../../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../../core/options.ts';
-import type { PlainFlag } from '../definition/declaration.ts';
+import type { FlagType, PlainFlag } from '../definition/declaration.ts';
 import { fromStored, toStored } from '../definition/description.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagCompiler } from '../evaluation/flag-compiler.ts';
 import { type FlagLayout, flagsRoot, placeOf } from '../layout.ts';
+import { reportsIn, type Use } from '../report.ts';
 import { audienceOf, withPlainValue } from './audience.ts';
 import { sentenceOf, summarizeFlagEdit } from './change-summary.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
@@ -163,8 +164,11 @@ export class FlagEditor {
   setter(name: string, flag: FlagDefinition | PlainFlag | undefined): (options: Options) => Promise<bigint> {
     const key = this.#init.layout.keyOf('flag', name);
     const textAfter = this.writerOf(name, flag);
-    const plan = (now: Snapshot): Writes => new Map([[key, textAfter(now.keys.get(key)?.value)]]);
-    return (options) => this.#change({ action: flag === undefined ? 'remove' : 'set', only: ['flag', name], plan }, options);
+    return (options) => {
+      const plan = (now: Snapshot): Promise<Writes> =>
+        this.#withDeclaredTypes(options, (typeOf) => new Map([[key, textAfter(now.keys.get(key)?.value, typeOf(name))]]));
+      return this.#change({ action: flag === undefined ? 'remove' : 'set', only: ['flag', name], plan }, options);
+    };
   }
 
   async remove(name: string, options: Options): Promise<bigint> {
@@ -265,8 +269,10 @@ export class FlagEditor {
     const { prune = false, overwrite = false, protectManual = false } = options;
     if (overwrite && protectManual) throw invalidArgument('pass the option overwrite or the option protectManual, not both');
     await assertNoBareWords(file, options.fileName);
-    const compare = (now: Snapshot) => {
-      const content = file.contentOver((name) => Object(parsed(now, layout.keyOf('flag', name))));
+    const compare = async (now: Snapshot) => {
+      const content = await this.#withDeclaredTypes(options, (typeOf) =>
+        file.contentOver((name) => ({ old: Object(parsed(now, layout.keyOf('flag', name))), declaredType: typeOf(name) })),
+      );
       if (prune && options.force !== true) this.#assertNoSlips(now, file, content);
       const all = this.#differences(now, content, prune);
       const isUpgrade = ({ kind, action, old, value }: FlagDifference): boolean =>
@@ -286,7 +292,7 @@ export class FlagEditor {
       return { now, content, writes, replacing, result: { differences, ...(upgrades.length > 0 && { upgrades }) } };
     };
     if (options.preview === true) {
-      const { now, writes, replacing, result } = compare(await store.read([prefix(layout.home)], options));
+      const { now, writes, replacing, result } = await compare(await store.read([prefix(layout.home)], options));
       await this.#assertWritable(now, writes, options);
       const manual = await this.#manualChanges(now, replacing, options).catch((error: unknown) => {
         if (!isConclaveError(error, 'permission-denied')) throw error;
@@ -295,9 +301,9 @@ export class FlagEditor {
       return { revision: `${now.revision}`, ...result, ...(manual?.length !== 0 && { manualChanges: manual }) };
     }
 
-    let last!: ReturnType<typeof compare>;
+    let last!: Awaited<ReturnType<typeof compare>>;
     const plan = async (now: Snapshot): Promise<Writes> => {
-      last = compare(now);
+      last = await compare(now);
       if (!overwrite) await this.#assertNoManualChanges(now, last.replacing, options);
       return last.writes;
     };
@@ -323,11 +329,14 @@ export class FlagEditor {
   }
 
   /** Returns a function that gives the text to store for a flag of a program, in place of the old text. */
-  writerOf(name: string, flag: FlagDefinition | PlainFlag | undefined): (old: string | undefined) => string | undefined {
+  writerOf(
+    name: string,
+    flag: FlagDefinition | PlainFlag | undefined,
+  ): (old: string | undefined, declaredType?: FlagType) => string | undefined {
     if (flag === undefined) return () => undefined;
     if (typeof flag === 'number' && !Number.isFinite(flag))
       throw invalidArgument(`the flag ${name} cannot be ${flag}, which JSON does not have: pass a finite number`);
-    if (isPlain(flag)) return (oldText) => toStored(expanded(name, flag, Object(tryParse(oldText))));
+    if (isPlain(flag)) return (oldText, declaredType) => toStored(expanded(name, flag, { old: Object(tryParse(oldText)), declaredType }));
     if (typeof flag !== 'object' || flag === null)
       throw invalidArgument(`the flag ${name} must be an object with state and variants, or a boolean, a number or a text`);
     definitionTable.check(flag);
@@ -383,6 +392,32 @@ export class FlagEditor {
       outcome: 'not-applied',
       details,
     });
+  }
+
+  /** Runs a step that expands plain values. Reads the reports only if the step refuses a value without them. */
+  async #withDeclaredTypes<T>(options: RequestOptions, step: (typeOf: (name: string) => FlagType | undefined) => T): Promise<T> {
+    try {
+      return step(() => undefined);
+    } catch (error) {
+      if (!isConclaveError(error, 'invalid-value')) throw error;
+    }
+    const declared = await this.#declarations(options);
+    return step((name) => {
+      const [first, ...others] = declared.get(name) ?? [];
+      return others.every(({ type }) => type === first?.type) ? first?.type : undefined;
+    });
+  }
+
+  /** Returns what applications have declared, by flag. A user who may not read the reports gets nothing. */
+  async #declarations({ deadlineMs, signal }: RequestOptions): Promise<ReadonlyMap<string, readonly Use[]>> {
+    const { client, layout, name, isFixed } = this.#init;
+    try {
+      const kvs = isFixed ? [] : (await client.list(prefix(layout.reports), { deadlineMs, signal })).kvs;
+      return reportsIn(kvs, []).get(name) ?? new Map();
+    } catch (error) {
+      if (isConclaveError(error, 'permission-denied')) return new Map();
+      throw error;
+    }
   }
 
   /** @throws ConclaveError `request-too-large`, `invalid-value` */

@@ -6,7 +6,7 @@ const flags = 'flags: { dark: { state: ENABLED } }\n';
 const resource = `apiVersion: core.openfeature.dev/v1beta1\nkind: FeatureFlag\nspec:\n  flagSpec:\n    ${flags}`;
 
 test.each([`${flags}---\n`, resource, `apiVersion: v1\nkind: Namespace\n---\n${resource}---\n`])('reads the flags of %j', async (text) => {
-  expect([...(await readFlagFile(text)).contentOver(() => rollout()).flag.keys()]).toEqual(['dark']);
+  expect([...(await readFlagFile(text)).contentOver(() => ({ old: rollout() })).flag.keys()]).toEqual(['dark']);
 });
 
 test.each([

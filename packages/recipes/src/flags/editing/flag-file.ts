@@ -7,7 +7,7 @@ import { faultAt, textOfFile } from '../../core/files/text-file.ts';
 import { isObject, withoutMark } from '../../core/json-text.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { entriesIn } from './file-entries.ts';
-import { booleanMeantBy, expanded, isPlain, type ShortFlag, shortened } from './short-form.ts';
+import { booleanMeantBy, expanded, isPlain, type Replaced, type ShortFlag, shortened } from './short-form.ts';
 
 /** Content of a file of [flagd](https://flagd.dev/reference/flag-definitions/). An import also takes flags in a {@link ShortFlag} form. */
 export interface FlagFile<Flag = FlagDefinition> {
@@ -48,7 +48,7 @@ export interface ParsedFlagFile {
   /** Names that may be flags with the wrong indentation. */
   readonly strays: Strays;
   /** Returns the content. A short form depends on the flag that it replaces. */
-  contentOver(storedFlag: (name: string) => FlagDefinition): FlagContent;
+  contentOver(storedFlag: (name: string) => Replaced): FlagContent;
 }
 
 /** Reads a file of flagd: its parsed content, or its JSON or YAML as text or bytes. */
@@ -103,7 +103,7 @@ function straysIn(flags: ReadonlyMap<string, unknown>, top: Readonly<Record<stri
 
 /** Refuses a plain value such as `off` without quotes, which is a text here and a boolean elsewhere. @throws ConclaveError `invalid-value` */
 export async function assertNoBareWords({ text, contentOver }: ParsedFlagFile, fileName = 'the file'): Promise<void> {
-  const suspects = [...contentOver(() => Object()).flag].filter(([, flag]) => booleanMeantBy(flag) !== undefined);
+  const suspects = [...contentOver(() => ({ old: Object() })).flag].filter(([, flag]) => booleanMeantBy(flag) !== undefined);
   if (text === undefined || suspects.length === 0) return;
   const entries = await entriesIn(text);
   const faults = suspects

@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { ConclaveError, isConclaveError, type JsonValue } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import { isObject } from '../../core/json-text.ts';
-import { typeOfFlag } from '../definition/declaration.ts';
+import { type FlagType, typeOfFlag } from '../definition/declaration.ts';
 import type { FlagDefinition } from '../definition/flag-definition.ts';
 import { conditionsOf, type FlagRuleCondition, operationOf, rulesOf, splitIn } from './flag-rules.ts';
 import { type FlagCondition, keepingBucketsOf, type RolloutOptions, rollout } from './rollout.ts';
@@ -27,14 +27,22 @@ export type ShortFlag =
   | { readonly value: boolean | number | string; readonly description?: string | undefined }
   | { readonly rollout: RolloutOptions; readonly description?: string | undefined };
 
+/** Stored flag that a short form replaces. */
+export interface Replaced {
+  /** Empty if there is none. */
+  readonly old: FlagDefinition;
+  /** Type that all reporting applications declare. A plain value may change the flag to it. */
+  readonly declaredType?: FlagType | undefined;
+}
+
 /** Older versions of YAML, and settings with a schema, read these words as booleans. */
 const booleanWords = new Map(Object.entries({ on: true, yes: true, off: false, no: false }));
 
 /** Returns the definition that an entry of a file stands for. Any other entry stays as it is, for the validation. */
-export function expanded(name: string, given: unknown, old: FlagDefinition): unknown {
+export function expanded(name: string, given: unknown, { old, declaredType }: Replaced): unknown {
   const description = typeof old.description === 'string' ? old.description : undefined;
   const described = (flag: FlagDefinition): FlagDefinition => (description === undefined ? flag : { description, ...flag });
-  if (isPlain(given)) assertSameType(name, given, old);
+  if (isPlain(given) && typeof given !== declaredType) assertSameType(name, given, old);
   // With both variants, the flag can get a percentage later.
   if (typeof given === 'boolean')
     return described({ state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: given ? 'on' : 'off' });
@@ -55,7 +63,7 @@ export function expanded(name: string, given: unknown, old: FlagDefinition): unk
       throw invalidArgument(
         `"value" of the flag ${name} must be a boolean, a number or a text: for an object, write a definition of flagd`,
       );
-    return { ...(expanded(name, options, old) as FlagDefinition), ...rest };
+    return { ...(expanded(name, options, { old, declaredType }) as FlagDefinition), ...rest };
   }
   if (!isObject(options)) throw invalidArgument(`"rollout" of the flag ${name} must have options, such as { percent: 10 }`);
   try {
@@ -91,7 +99,7 @@ export function shortened(flag: FlagDefinition): FlagDefinition | ShortFlag {
   const plain = description === undefined ? value : { value, description };
   try {
     const guess = targeting === undefined ? plain : { rollout: optionsOf(flag), ...(description !== undefined && { description }) };
-    return isDeepStrictEqual(expanded('', guess, Object()), upgraded(flag)) ? (guess as ShortFlag) : flag;
+    return isDeepStrictEqual(expanded('', guess, { old: Object() }), upgraded(flag)) ? (guess as ShortFlag) : flag;
   } catch (error) {
     // The guess is no valid short form.
     if (isConclaveError(error, 'invalid-argument')) return flag;
@@ -104,7 +112,7 @@ export function upgraded<Flag>(given: Flag): Flag {
   const flag: FlagDefinition = Object(given);
   if (!isObject(flag.variants) || !isObject(flag.targeting)) return given;
   try {
-    const { targeting } = expanded('', { rollout: optionsOf(flag) }, flag) as FlagDefinition;
+    const { targeting } = expanded('', { rollout: optionsOf(flag) }, { old: flag }) as FlagDefinition;
     return isDeepStrictEqual(simplified(targeting), simplified(flag.targeting)) ? { ...given, targeting } : given;
   } catch {
     // The rule is no rollout, or is invalid, which the validation reports.

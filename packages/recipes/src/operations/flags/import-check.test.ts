@@ -228,3 +228,21 @@ test.for([
   await load(text);
   expect(await names()).toEqual(['chat', 'size']);
 });
+
+test.for(['size: 50', 'size: { value: 50 }'])('%j corrects a type that no application declares', async (entry) => {
+  const { c, ops, load, declare } = await setUp();
+  await load('flags: { size: "50", limit: "5" }');
+  await declare('cart', { size: 1, limit: 1 });
+  await declare('web', { size: 1 });
+  await c.run(ops.flags.set('shop', 'limit', 5));
+  await load(`flags: { ${entry} }`);
+  const { flags: all } = await c.run(ops.flags.list({ context: {} }));
+  expect(all.map(({ evaluation }) => evaluation?.value)).toEqual([5, 50]);
+});
+
+test.for([[[]], [[1, '1']], [[true]]] as const)('a plain value cannot change the type beside the defaults %j', async ([defaults]) => {
+  const { load, declare } = await setUp();
+  await load('flags: { size: "50" }');
+  for (const [at, size] of defaults.entries()) await declare(`app-${at}`, { size });
+  await expect(load('flags: { size: 50 }', { force: true })).rejects.toThrow('has the type string, and the value has the type number');
+});

@@ -81,7 +81,7 @@ export class ImportCheck {
     this.#project = project;
     this.#file = file;
     this.#options = options;
-    this.#flags = file.contentOver(() => Object()).flag;
+    this.#flags = file.contentOver(() => ({ old: Object() })).flag;
   }
 
   /** @throws ConclaveError `invalid-value`, and `permission-denied` for the reports */
