@@ -308,3 +308,23 @@ test('shows the applications that declare a flag, and where their code and the s
   await see(page, 'Declared by cart');
   await see(page, 'Its type is string');
 });
+
+test.for([
+  ['missing', undefined],
+  ['disabled', JSON.stringify({ ...rollout(), state: 'DISABLED' })],
+  ['invalid', '{'],
+] as const)('kills a flag that is %s, and shows the default that its callers get', async ([kind, text]) => {
+  const name = `risky-${kind}`;
+  if (text !== undefined) await client.put(`conclave/flags/1/${kind}/flag/${name}`, text);
+  const identity = { application: 'cart' };
+  await using cart = await connect({ endpoints: 'memory', transport: server.transport, identity, log: false });
+  const own = await flags(cart, kind, { defaults: { [name]: true }, report: true });
+  await show(page, `flags?q=${name}`);
+  await see(page, 'cart declares true');
+  await button(`Kill ${name}`).click();
+  await see(dialog, 'cart declares true');
+  expect(await violationsOf(page)).toEqual([]);
+  await confirm('Kill');
+  await expect.poll(() => own.value(name)).toBe(false);
+  await button(`Revive ${name}`).waitFor();
+});

@@ -190,9 +190,18 @@ function Mismatches({ rows, matching }: { rows: readonly FlagMismatch[]; matchin
           { title: 'Project', cell: ({ project }) => project },
           {
             title: 'Difference',
-            cell: ({ kind }) => <Badge tone={kind === 'undeclared' ? 'plain' : 'warning'}>{mismatchLabels[kind]}</Badge>,
+            cell: (mismatch) => (
+              <span class="switched">
+                <Badge tone={mismatch.kind === 'undeclared' ? 'plain' : 'warning'}>{mismatchLabels[mismatch.kind]}</Badge>
+                <KillMissing mismatch={mismatch} />
+              </span>
+            ),
           },
-          { title: 'Effect', kind: 'wide', cell: ({ message }) => sentence(message) },
+          {
+            title: 'Effect',
+            kind: 'wide',
+            cell: ({ message, declaredDefaults }) => sentence(declaredDefaults ? `${message}: ${declaredDefaults.text}` : message),
+          },
         ]}
       />
     </Card>
@@ -220,6 +229,7 @@ function One({ project, name }: { project: string; name: string }) {
         ]}
         badge={flag && answer.value && <State flag={flag} listedAt={answer.value.revision} />}
       >
+        {mismatch && <KillMissing mismatch={mismatch} />}
         {flag && !isRemoved(flag) && <Action label="Edit as JSON" dialog={() => <EditJson flag={flag} />} />}
       </Heading>
       <Loaded answer={answer}>
@@ -266,7 +276,7 @@ function isRemoved({ definition, invalidText }: FlagInfo): boolean {
   return definition === null && invalidText === null;
 }
 
-function killEffect({ definition }: FlagInfo): string {
+function killEffect({ definition }: Pick<FlagInfo, 'definition'>): string {
   const [first = false] = Object.values(definition?.variants ?? {});
   return typeof first === 'boolean' ? 'It is off for everyone' : 'Callers get the default in their code';
 }
@@ -278,14 +288,20 @@ function State({ flag, listedAt }: { flag: FlagInfo; listedAt: string }) {
   return (
     <span class="switched">
       <Badge tone={isOffForAll || state === 'disabled' ? 'plain' : isEnabled ? 'good' : 'critical'}>{isOffForAll ? 'off' : state}</Badge>
-      {isEnabled && <Action label="Kill" about={name} dialog={() => <Kill flag={flag} />} />}
       {state === 'killed' && <Action label="Revive" about={name} dialog={() => <Revive flag={flag} listedAt={listedAt} />} />}
       {state === 'disabled' && <Action label="Enable" about={name} dialog={() => <Enable flag={flag} />} />}
+      {state !== 'killed' && <Action label="Kill" about={name} dialog={() => <Kill flag={flag} />} />}
     </span>
   );
 }
 
-function Kill({ flag }: { flag: FlagInfo }) {
+function KillMissing({ mismatch: { project, name, declaredDefaults } }: { mismatch: FlagMismatch }) {
+  if (declaredDefaults === undefined) return null;
+  const audience = `The flag does not exist, so callers get the default in their code: ${declaredDefaults.text}.`;
+  return <Action label="Kill" about={name} dialog={() => <Kill flag={{ project, name, audience, definition: null }} />} />;
+}
+
+function Kill({ flag }: { flag: Pick<FlagInfo, 'project' | 'name' | 'audience' | 'definition'> }) {
   const { project, name } = flag;
   return (
     <Dialog
@@ -295,7 +311,9 @@ function Kill({ flag }: { flag: FlagInfo }) {
       isDangerous
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
-      <p>{killEffect(flag)} at once. The rules are kept until you revive the flag.</p>
+      <p>
+        {killEffect(flag)} at once{flag.definition === null ? ',' : '. The rules are kept'} until you revive the flag.
+      </p>
       <p class="muted">Now: {flag.audience}</p>
     </Dialog>
   );

@@ -45,3 +45,13 @@ test('other types and disabled flags give the default, and an export keeps the d
     metadata: { killedFrom: 'ENABLED' },
   });
 });
+
+test('a missing flag can be killed only if an application has reported it as a boolean', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client({ identity: { application: 'cart' } });
+  const shop = await c.run(flags(client, 'shop', { defaults: { risky: true, size: 1 }, report: true }));
+  await c.advance(100);
+  await c.run(shop.kill('risky'));
+  expect(shop.value('risky')).toBe(false);
+  for (const name of ['size', 'riksy']) await expect(c.run(shop.kill(name))).rejects.toMatchObject({ code: 'invalid-argument' });
+});

@@ -323,7 +323,8 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
    * Turns a flag off until {@link Flags.revive} is called, even if it is set or removed. A boolean is then `false`, whatever its default.
    * Callers of other types get their default values. Resolves with the revision.
    *
-   * @throws ConclaveError `invalid-argument` if the flag does not exist, `conflict`, `unavailable`, `deadline-exceeded`, …
+   * @throws ConclaveError `invalid-argument` if the flag does not exist and no application has reported it as a boolean, `conflict`,
+   * `unavailable`, `deadline-exceeded`, …
    */
   async kill(name: string, options?: FlagWriteOptions): Promise<bigint> {
     return await this.#writeNow(writeTable, options, (given) => this.#editor.kill(name, given));

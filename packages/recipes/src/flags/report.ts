@@ -33,6 +33,8 @@ export interface FlagMismatch {
   readonly applications: readonly string[];
   /** The same in words, without the names of flag and project. */
   readonly message: string;
+  /** Set if the flag is missing, and an application declares it as a boolean. It can then be killed. */
+  readonly declaredDefaults?: DeclaredDefaults;
 }
 
 /** Declaration of a flag by an application. Programs that share a name may declare different types and defaults. */
@@ -196,7 +198,8 @@ function mismatchOf(flag: FlagInfo | undefined, declared: readonly Use[] | undef
   if (others.length === 0) return undefined;
   const applications = applicationsOf(others);
   const uses = [...new Set(others.map(({ application, type }) => `${application} (${type})`))].sort().join(', ');
-  return flag === undefined
-    ? { kind: 'missing', applications, message: `it does not exist, so the default in the code applies in ${uses}` }
-    : { kind: 'other-type', applications, message: `its type is ${stored}, so the default in the code applies in ${uses}` };
+  const effect = `so the default in the code applies in ${uses}`;
+  if (flag !== undefined) return { kind: 'other-type', applications, message: `its type is ${stored}, ${effect}` };
+  const declaredDefaults = defaultsOf(others);
+  return { kind: 'missing', applications, message: `it does not exist, ${effect}`, ...(declaredDefaults && { declaredDefaults }) };
 }

@@ -225,9 +225,11 @@ export class FlagEditor {
 
   async kill(name: string, options: Options): Promise<bigint> {
     const key = this.#init.layout.keyOf('kill', name);
-    const plan = (now: Snapshot): Writes => {
+    const plan = async (now: Snapshot): Promise<Writes> => {
+      const isStored = now.keys.has(this.#init.layout.keyOf('flag', name));
+      const uses = isStored ? [] : (await this.#declarations(options)).get(name);
       // With a misspelt name, the call would succeed without an effect.
-      this.existing(now, name);
+      if (uses?.some(({ type }) => type === 'boolean') !== true) this.existing(now, name);
       return new Map([[key, options.by ?? '']]);
     };
     return await this.#change({ action: 'kill', only: ['flag', name], isSwitch: true, plan }, options);
