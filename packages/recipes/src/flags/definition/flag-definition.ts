@@ -22,6 +22,7 @@ export interface FlagDefinition {
 /** Attributes for targeting rules, such as those of a user. A rule reads only those that it names, also through getters. */
 export interface FlagContext {
   /** Identifies the user or other subject. Rules with percentages depend on it. A number counts as its text there. */
-  readonly targetingKey?: string | number | bigint | undefined;
-  readonly [attribute: string]: unknown;
+  readonly targetingKey?: string | number | bigint | { toJSON(): string } | undefined;
+  // biome-ignore lint/suspicious/noExplicitAny: with unknown, an instance of a class would not compile
+  readonly [attribute: string]: any;
 }

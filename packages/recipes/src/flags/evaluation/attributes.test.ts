@@ -156,3 +156,11 @@ describe.each(['cbor', 'text'])('with the hashing %s,', (hashing) => {
     expect(numbers.map((one) => evaluate({ company: { id: one } }))).toEqual(numbers.map((one) => evaluate({ targetingKey: one })));
   });
 });
+
+test('a model and its id compile as a context', async () => {
+  class User {
+    readonly targetingKey = new Id('ada');
+  }
+  const shop = await n.store.run(flags(n.client, 'shop', { fixed: { sale: rollout({ users: ['ada'] }) } }));
+  expect(shop.boolean('sale', false, new User())).toBe(true);
+});
