@@ -54,7 +54,7 @@ test('evaluations that cannot reach their users cause one warning for each flag'
     misspelt: eighths([{ var: 'userid' }]),
     'often anonymous': eighths([]),
     'by an object': eighths([{ var: 'user' }]),
-    'by a numeric key': eighths([], { fractionalHashing: 'cbor' }),
+    'by a boolean key': eighths([], { fractionalHashing: 'cbor' }),
     computed: { ...onOff, targeting: { fractional: [{ var: 'userId' }, ...shares({ '/': [25, 2] }, 50)] } },
     mistyped: 7,
   };
@@ -65,15 +65,15 @@ test('evaluations that cannot reach their users cause one warning for each flag'
       shop.details(name, name === 'computed' ? (false as never) : '', {
         userId,
         user: {},
-        targetingKey: name.includes('key') ? (7 as never) : '',
+        targetingKey: name.includes('key') ? (true as never) : '',
       });
   }
   await eventually('the warnings are emitted', () => warnings.all.length > 0);
   expect(warnings.codes()).toEqual(['CONCLAVE_FLAG_NOT_EVALUATED']);
   expect(warnings.all.map(({ message }) => message)).toEqual(
     [
-      /by an object.*text or a number/,
-      /numeric key.*targetingKey that is text/,
+      /by an object.*pass its id/,
+      /boolean key.*targetingKey that is text or a number/,
       /computed.*not 12.5/,
       /mistyped.*Expected string/,
       /misspelt.*reaches nobody/,

@@ -10,6 +10,7 @@ async function setUp() {
   const targeting = { if: [{ '>=': [{ var: '$flagd.timestamp' }, startsAt] }, 'on', 'off'] };
   await n.store.run(shop.set('sale', { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'off', targeting }));
   await n.store.run(shop.set('dark', true));
+  await n.store.advance(100);
   /** Subscribes to a flag, and counts the calls of the selector. */
   const follow = (name: string) => {
     const seen = { values: [] as boolean[], calls: 0 };
@@ -37,6 +38,7 @@ test('keeps one timer, however often the flags change', async () => {
   await using n = await setUp();
   const { seen } = n.follow('sale');
   for (const size of [1, 2, 3]) await n.store.run(n.shop.set('size', size));
+  await n.store.advance(100);
   const before = seen.calls;
   await n.store.advance(10_000);
   expect(seen.calls - before).toBe(10);

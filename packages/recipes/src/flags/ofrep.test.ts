@@ -132,7 +132,7 @@ test('only pages of the named origins may read the answers', async () => {
   expect(() => ofrepHandler(shop, { ...all, origins: ['https://a.example/'] })).toThrow('without a path');
 });
 
-test.each(['{', '[]', '{"context":7}', '{"context":{"targetingKey":7}}'])('the body %s is refused', async (body) => {
+test.each(['{', '[]', '{"context":7}', '{"context":{"targetingKey":true}}'])('the body %s is refused', async (body) => {
   const response = await post({}, '/checkout', { body });
   expect([response.status, await response.json()]).toMatchObject([400, { key: 'checkout', errorCode: 'INVALID_CONTEXT' }]);
 });
