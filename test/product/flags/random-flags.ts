@@ -218,7 +218,8 @@ export function randomContexts(isWild: boolean): fc.Arbitrary<FlagContext | unde
   };
   const id = mostly(textId, isWild ? of(...oddIds) : of(null, undefined, {}));
   const context = sparse({
-    targetingKey: id,
+    // A numeric one is a number for `var` and text for `fractional`, which no context can spell out.
+    targetingKey: id.filter((one) => !['number', 'bigint'].includes(typeof one)),
     id,
     x: value,
     y: converted,
