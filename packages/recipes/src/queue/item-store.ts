@@ -146,7 +146,7 @@ export class SharedStore implements ItemStore {
   /** Lets one call at a time count the items, so that the others can use its result. */
   readonly #counting = new Gate(1);
   readonly #noConsumer: Overdue;
-  /** Orders the calls that remove or replace an item, by its id. */
+  /** Orders the calls that name an item, by its id. */
   readonly #turns = new Map<string, { readonly gate: Gate; calls: number }>();
   /** Writes with an unknown outcome, by their markers. */
   readonly #unknownWrites = new Map<string, Pick<Write, 'kind' | 'id'>>();
@@ -169,7 +169,8 @@ export class SharedStore implements ItemStore {
   add(addition: Addition, options: RequestOptions): Promise<QueueAdded['state']> {
     return this.#call('adding to', options, (call) => {
       const add = (): Promise<QueueAdded['state']> => this.#gate.pass(() => this.#add(addition, call), call.waiting);
-      return addition.replace ? this.#inTurn(addition.entry.id, call, add) : add();
+      // No other call can name a generated id before this one has returned it.
+      return addition.entry.id === addition.unique ? add() : this.#inTurn(addition.entry.id, call, add);
     });
   }
 

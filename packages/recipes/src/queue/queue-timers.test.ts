@@ -105,6 +105,17 @@ describe('in virtual time', () => {
       expect(values()).toEqual([4]);
     });
 
+    test('a plain add keeps its place among the calls for its id', async () => {
+      const mails = await open({ fixed });
+      const add = (value: number) => mails.add(value, { id: 'a', delayMs: 1_000 });
+      await c.run(add(1));
+      const results = await c.run(Promise.all([mails.remove('a'), add(2), mails.remove('a'), add(3), add(4)]));
+      expect(results).toMatchObject([{ isRemoved: true }, { isNew: true }, { isRemoved: true }, { isNew: true }, { isNew: false }]);
+      await c.run(mails.consume((item) => began.push(item)));
+      await c.advance(2_000);
+      expect(values()).toEqual([3]);
+    });
+
     test('an item can be due after more than a year', async () => {
       const mails = await open({ fixed });
       await c.run(mails.consume((item) => began.push(item)));
@@ -113,6 +124,14 @@ describe('in virtual time', () => {
       await c.advance(130_000);
       expect(await c.run(mails.counts())).toEqual({ ...empty, delayed: 2 });
     });
+  });
+
+  test('an add does not wait for the calls for another id', async () => {
+    const mails = await open();
+    const ended: string[] = [];
+    const moves = [1, 2, 3].map((value) => mails.add(value, { id: 'a', replace: true }));
+    await c.run(Promise.all([...moves, mails.add(4, { id: 'b' })].map((adding) => adding.then(({ id }) => ended.push(id)))));
+    expect(ended.at(-1)).toBe('a');
   });
 
   test('a call that races with the consumer either takes the item from it or says that it has not', async () => {
