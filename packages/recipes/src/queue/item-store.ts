@@ -335,6 +335,8 @@ export class SharedStore implements ItemStore {
         .commit(rest());
       return succeeded;
     } catch (error) {
+      // The response was lost, and a compaction has taken the results of the operations, which no caller needs.
+      if (isConclaveError(error, 'result-unavailable') && error.details !== undefined) return error.details.succeeded;
       if (isConclaveError(error) && error.outcome === 'unknown') this.#unknownWrites.set(marker, { kind, id });
       if (this.#unknownWrites.size > unknownWritesMax) this.#unknownWrites.delete(this.#unknownWrites.keys().next().value as string);
       throw error;
@@ -352,8 +354,9 @@ export class SharedStore implements ItemStore {
           .once(marker)
           .commit(rest());
       } catch (error) {
-        // A mismatch shows that the earlier write has arrived after all.
-        if (!isConclaveError(error, 'once-mismatch')) throw wrapWithOutcome(error, 'not-applied');
+        // Both errors show that the marker is used up: by the earlier write, or by a copy of this request.
+        const isUsedUp = isConclaveError(error, 'once-mismatch') || isConclaveError(error, 'result-unavailable');
+        if (!isUsedUp) throw wrapWithOutcome(error, 'not-applied');
       }
       this.#unknownWrites.delete(marker);
     }

@@ -167,31 +167,40 @@ describe('in virtual time', () => {
     expect(await c.run((await open()).counts())).toEqual({ ...empty, delayed: 1 });
   });
 
+  const removing = (mails: WorkQueue<unknown>) => mails.remove('a', { timeoutMs: 30_000 });
+  const replacing = (mails: WorkQueue<unknown>) => mails.add(2, { id: 'a', replace: true, timeoutMs: 30_000 });
+
   test.each([
-    ['remove', (mails: WorkQueue<unknown>) => mails.remove('a', { timeoutMs: 30_000 }), { isRemoved: true }],
-    ['replace', (mails: WorkQueue<unknown>) => mails.add(2, { id: 'a', replace: true, timeoutMs: 30_000 }), { isNew: false }],
-  ])('a %s whose response is lost reports what it did, and leaves the next item with that id', async (_, change, result) => {
-    let isArmed = false;
-    const cutting: Middleware = (call, next) => {
-      if (isArmed && call.method === 'Txn' && !call.isRepeatable) {
-        isArmed = false;
-        // The request takes 1 ms to arrive.
-        c.runtime.timer(1.5, () => c.isolate(producer));
-      }
-      next();
-    };
-    const producer = await c.client({ middleware: [cutting] });
-    const mails = await open();
-    await c.run(mails.add(1, { id: 'a', delayMs: hourMs }));
-    isArmed = true;
-    const changing = change(await queue(producer, 'mails'));
-    await c.until(async () => (await mails.counts()).delayed === 0);
-    await c.run(mails.add(3, { id: 'a', delayMs: hourMs, replace: true }));
-    c.disconnect(producer);
-    c.heal();
-    expect(await c.run<unknown>(changing)).toMatchObject(result);
-    expect(await c.run(mails.counts())).toEqual({ ...empty, delayed: 1 });
-  });
+    ['remove', 'kept', removing, { isRemoved: true }],
+    ['remove', 'compacted', removing, { isRemoved: true }],
+    ['replace', 'kept', replacing, { isNew: false }],
+    ['replace', 'compacted', replacing, { isNew: false }],
+  ])(
+    'a %s whose response is lost reports what it did, and leaves the next item, with the history %s',
+    async (_, history, change, result) => {
+      let isArmed = false;
+      const cutting: Middleware = (call, next) => {
+        if (isArmed && call.method === 'Txn' && !call.isRepeatable) {
+          isArmed = false;
+          // The request takes 1 ms to arrive.
+          c.runtime.timer(1.5, () => c.isolate(producer));
+        }
+        next();
+      };
+      const producer = await c.client({ middleware: [cutting] });
+      const mails = await open();
+      await c.run(mails.add(1, { id: 'a', delayMs: hourMs }));
+      isArmed = true;
+      const changing = change(await queue(producer, 'mails'));
+      await c.until(async () => (await mails.counts()).delayed === 0);
+      await c.run(mails.add(3, { id: 'a', delayMs: hourMs, replace: true }));
+      if (history === 'compacted') await c.compact();
+      c.disconnect(producer);
+      c.heal();
+      expect(await c.run<unknown>(changing)).toMatchObject(result);
+      expect(await c.run(mails.counts())).toEqual({ ...empty, delayed: 1 });
+    },
+  );
 
   test('a purge leaves an item that was replaced after the operator had looked', async () => {
     const mails = await open();
