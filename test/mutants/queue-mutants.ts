@@ -46,7 +46,39 @@ export const queueMutants: readonly Mutant[] = [
   {
     name: 'queue-timer-changed-after-it-moved',
     origin: 'remove and replace do not compare the entry that they have found, so they change an item that a consumer has taken',
-    edits: [{ file: 'packages/recipes/src/queue/item-store.ts', find: '[value, entry].flatMap', replace: '[value].flatMap' }],
+    edits: [
+      {
+        file: 'packages/recipes/src/queue/item-search.ts',
+        find: '[key(entry.keyBytes).modRevision.equals(entry.modRevision)]',
+        replace: '[]',
+      },
+    ],
+    finders: [simulatedWith('queue', 20)],
+  },
+  {
+    name: 'queue-replacement-runs-beside-the-attempt',
+    origin: 'replace treats a running item like a waiting one, so two bodies run for one id',
+    edits: [{ file: 'packages/recipes/src/queue/item-store.ts', find: '(await this.#mustFollow(old, call))', replace: 'false' }],
+    finders: [simulatedWith('queue', 20)],
+  },
+  {
+    name: 'queue-replaced-item-is-retried',
+    origin: 'a consumer settles a claim without looking for a replacement, as 0.9.0 does',
+    edits: [
+      { file: 'packages/recipes/src/queue/consumer-loop.ts', find: ', key(replacementKey(nextState.entry.id)).missing()', replace: '' },
+    ],
+    finders: [simulatedWith('queue', 20)],
+  },
+  {
+    name: 'queue-replacement-is-lost',
+    origin: 'a replacement is compared with the wrong side of the value, and dropped as outdated',
+    edits: [
+      {
+        file: 'packages/recipes/src/queue/replacement.ts',
+        find: 'value.modRevision > replacement.modRevision',
+        replace: 'value.modRevision < replacement.modRevision',
+      },
+    ],
     finders: [simulatedWith('queue', 20)],
   },
   {

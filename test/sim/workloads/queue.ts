@@ -24,12 +24,23 @@ interface Item {
   hasSucceeded: boolean;
   /** Set when a call has reported that the item is removed, replaced or gone. */
   hasLeft: boolean;
+  /** Revision by which a replacement was stored while the id was running. The item must not be claimed after it. */
+  replacedAt: bigint | undefined;
+  /** Number of further timers in the chain of a reminder, each of which is set by the body of the one before. */
+  repeats: number;
 }
 
 /** Options of an `add` that replaces, and the items that it may meet. */
 interface Timer {
   readonly options: QueueAddOptions;
   readonly earlier: Item[];
+  readonly repeats?: number;
+}
+
+/** Queue of a process, and the items that it works on. */
+interface Worker {
+  readonly work: WorkQueue<number>;
+  readonly active: Set<Item>;
 }
 
 /** Lets items vanish without having run, because a call may delete them. `undo` is for a call that has deleted nothing. */
@@ -46,12 +57,15 @@ function excusing(items: readonly Item[]): { undo(): void } {
 /**
  * Each process adds items and consumes them. Checks that no added item is lost and no refused one appears, that an item has one
  * consumer at a time and each attempt once, with rising tokens, that the queue stays within its limit, and that it drains.
- * Some items are timers, which are replaced or removed at about their time, and must then never start.
+ * Some items are timers, which are replaced or removed at about their time, and must then never start. Others are reminders, whose
+ * bodies set the next timer. A replacement of a running item must start only after the attempt, and takes the place of its retries.
  */
 export class QueueCheck implements RecipeCheck {
   readonly outgrowsQuota = true;
   readonly #world: World;
   readonly #items = new Map<number, Item>();
+  /** Item that began last, by its id. */
+  readonly #latest = new Map<string, Item>();
   readonly #processes = new Set<ClientProcess>();
   /** While true, the processes add nothing, so that no new item makes up for a lost wake-up. */
   #isQuiet = false;
@@ -76,14 +90,14 @@ export class QueueCheck implements RecipeCheck {
         if (isStopped || this.#isQuiet) return;
         produce(work);
         adding++;
-        void (random.chance(0.3) ? this.#useTimer(process, work) : this.#add(process, work)).finally(() => adding--);
+        void this.#produce(process, work).finally(() => adding--);
       });
     const begin = async (): Promise<void> => {
       const work = await queue<number>(client, name, { maxItems });
       produce(work);
       const { leaseTtlSeconds: ttlSeconds } = this.#world.plan.workload;
       const options = { concurrency: random.pick([1, 1, 3]), maxAttempts, retryDelayMs: 300, ttlSeconds, lazy: true };
-      consumer = await work.consume(options, (item) => this.#work(process, item, active));
+      consumer = await work.consume(options, (item) => this.#work(process, item, { work, active }));
       if (isStopped) close();
     };
     begin().catch((error: unknown) => this.#report('recipe-error', `${process.name}: ${String(error)}`));
@@ -166,7 +180,10 @@ export class QueueCheck implements RecipeCheck {
     const dead = new Map(deadLetters.map((letter) => [Number(letter.value), letter]));
     const { count } = await client.list(prefix(`${root}values/`), { countOnly: true });
     if (count !== deadLetters.length) this.#report('queue-leak', `${count} values stay for ${deadLetters.length} dead letters`);
-    for (const [value, { outcome, hasSucceeded, hasLeft, attempts, writes }] of this.#items) {
+    const replacements = await client.list(prefix(`${root}replacements/`), { countOnly: true });
+    if (replacements.count > 0) this.#report('queue-leak', `${replacements.count} replacements stay`);
+    for (const [value, { outcome, hasSucceeded, hasLeft, replacedAt, attempts, writes }] of this.#items) {
+      if (replacedAt !== undefined && dead.has(value)) this.#report('item-replaced', `item ${value} is dead after it was replaced`);
       if (hasLeft && dead.has(value)) this.#report('item-removed', `item ${value} is dead after it has left the queue`);
       if (outcome === 'added' && !hasSucceeded && !dead.has(value)) this.#report('item-lost', `item ${value} is neither done nor dead`);
       if (outcome === 'refused' && (attempts.length > 0 || dead.has(value)))
@@ -178,7 +195,23 @@ export class QueueCheck implements RecipeCheck {
     if (![...this.#items.values()].some((item) => item.hasSucceeded)) this.#report('queue-vacuous', 'no item was done');
   }
 
-  /** Adds an item, and then replaces or removes it a few times, while consumers make it ready and claim it. */
+  async #produce(process: ClientProcess, work: WorkQueue<number>): Promise<void> {
+    const { random } = process;
+    if (random.chance(0.3)) return await this.#useTimer(process, work);
+    if (random.chance(0.9)) return void (await this.#add(process, work));
+    await this.#add(process, work, { options: { id: `reminder-${this.#world.nextValue()}` }, earlier: [], repeats: 2 });
+  }
+
+  /** Sets the next timer of a reminder. Only one attempt does so, and only after the `add` of its item, so that the calls do not overlap. */
+  async #repeat(process: ClientProcess, work: WorkQueue<number>, { id, value }: QueueItem<number>): Promise<void> {
+    const item = this.#items.get(value);
+    if (item === undefined || item.repeats === 0 || item.outcome !== 'added' || this.#isQuiet) return;
+    const repeats = item.repeats - 1;
+    item.repeats = 0;
+    await this.#add(process, work, { options: { id, delayMs: process.random.pick([0, 300]), replace: true }, earlier: [item], repeats });
+  }
+
+  /** Adds an item, and then replaces or removes it a few times, while consumers make it ready, claim it and run it. */
   async #useTimer(process: ClientProcess, work: WorkQueue<number>): Promise<void> {
     const { random, runtime } = process;
     const id = `timer-${this.#world.nextValue()}`;
@@ -197,9 +230,12 @@ export class QueueCheck implements RecipeCheck {
 
   async #remove(work: WorkQueue<number>, id: string, earlier: Item[]): Promise<void> {
     const excuse = excusing(earlier);
+    // If the call cancels a replacement, the running item has its retries again.
+    for (const item of earlier) item.replacedAt = undefined;
     try {
       const { isRemoved, state } = await work.remove(id);
-      if (!isRemoved) excuse.undo();
+      const mayHaveCancelled = state === 'running' && earlier.length > 1;
+      if (!isRemoved && !mayHaveCancelled) excuse.undo();
       if (state !== 'running') for (const item of earlier.splice(0)) item.hasLeft = true;
     } catch (error) {
       if (this.#isRefusal(error)) excuse.undo();
@@ -224,16 +260,21 @@ export class QueueCheck implements RecipeCheck {
       active: undefined,
       hasSucceeded: false,
       hasLeft: false,
+      replacedAt: undefined,
+      repeats: timer?.repeats ?? 0,
     };
     this.#items.set(value, item);
     const earlier = timer?.earlier ?? [];
     const excuse = excusing(earlier);
+    let followed: readonly Item[] = [];
     try {
       const options = timer?.options ?? { delayMs: random.pick([0, 0, 0, 700]) };
-      const { isNew } = await work.add(value, { priority: random.pick([0, 0, 5]), ...options });
+      const { isNew, state } = await work.add(value, { priority: random.pick([0, 0, 5]), ...options });
       if (!isNew && earlier.length === 0) this.#report('item-twice', `the new item ${value} was there before`);
       if (isNew) excuse.undo();
-      for (const old of earlier.splice(0)) old.hasLeft = true;
+      // The body of a claimed item may still begin.
+      if (state === 'running') followed = [...earlier];
+      else for (const old of earlier.splice(0)) old.hasLeft = true;
       item.outcome = 'added';
     } catch (error) {
       if (this.#isRefusal(error)) {
@@ -243,10 +284,11 @@ export class QueueCheck implements RecipeCheck {
     }
     const stored = await client.list(prefix(`${root}values/`), { countOnly: true }).catch(() => undefined);
     if ((stored?.count ?? 0) > maxItems) this.#report('queue-limit', `the queue has ${stored?.count} items`);
+    for (const old of followed) old.replacedAt ??= stored?.revision;
     return item;
   }
 
-  async #work(process: ClientProcess, attempt: QueueItem<number>, active: Set<Item>): Promise<void> {
+  async #work(process: ClientProcess, attempt: QueueItem<number>, { work, active }: Worker): Promise<void> {
     const { client, random, runtime } = process;
     const item = this.#begin(attempt);
     if (item === undefined) return;
@@ -256,6 +298,7 @@ export class QueueCheck implements RecipeCheck {
     }
     try {
       await new Promise<void>((resolve) => void runtime.timer(random.pick([0, 50, 300, 1_500]), resolve));
+      await this.#repeat(process, work, attempt);
       const { succeeded, revision } = await client
         .txn()
         .if(attempt.guard)
@@ -271,12 +314,15 @@ export class QueueCheck implements RecipeCheck {
   }
 
   #begin(attempt: QueueItem<number>): Item | undefined {
-    const { value, token, attempt: number } = attempt;
+    const { id, value, token, attempt: number } = attempt;
     const item = this.#items.get(value);
     if (item === undefined) this.#report('item-invented', `nobody has added the item ${value}`);
     if (item === undefined) return undefined;
     if (item.hasLeft) this.#report('item-removed', `item ${value} starts after it has left the queue`);
     if (item.active?.signal.aborted === false) this.#report('item-shared', `item ${value} has two consumers`);
+    if (this.#latest.get(id)?.active?.signal.aborted === false) this.#report('item-shared', `item ${value} starts while its id runs`);
+    this.#latest.set(id, item);
+    if (token > (item.replacedAt ?? token)) this.#report('item-replaced', `item ${value} is claimed after it was replaced`);
     if (number > maxAttempts) this.#report('item-attempts', `item ${value} has the attempt ${number}`);
     if (item.attempts.some((earlier) => earlier.number >= number || earlier.token >= token))
       this.#report('item-twice', `item ${value} has the attempt ${number} with the token ${token} after an equal or later one`);

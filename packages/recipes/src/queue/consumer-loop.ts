@@ -8,6 +8,7 @@ import {
   key,
   type Lease,
   type ListResult,
+  list,
   type Namespace,
   type Operation,
   prefix,
@@ -25,7 +26,21 @@ import { processOf } from '../core/identity.ts';
 import { atWallTime, later } from '../core/time.ts';
 import type { Consumer, NextState } from './consumer.ts';
 import { patienceMs } from './consumer-order.ts';
-import { batchMax, deadKey, type Entry, entryIn, keys, laterKey, moving, numberIn, promotionsOf, rootOf, valueKey } from './layout.ts';
+import {
+  batchMax,
+  deadKey,
+  type Entry,
+  entryIn,
+  keys,
+  laterKey,
+  moving,
+  numberIn,
+  promotionsOf,
+  replacementKey,
+  rootOf,
+  valueKey,
+} from './layout.ts';
+import { adoptReplacements, takingOver } from './replacement.ts';
 import { type QueueSnapshot, SnapshotReader } from './snapshot-reader.ts';
 
 /** Result of an attempt that the store has yet to record. */
@@ -71,6 +86,8 @@ const rewatchMs = 50;
 const holdBackMs = 1_000;
 /** Time without a write of a healthy consumer after which a failing one no longer leaves items to it. */
 const yieldMs = 60_000;
+/** Time between two searches for replacements that were left behind. */
+const adoptionMs = 5_000;
 
 /** Consumer of each client that is running an item alone. A crash ends all consumers of a client, so only one may do so at a time. */
 const runningAlone = sharedByCopies('running-alone', new WeakMap<Namespace['runtime'], ConsumerLoop>());
@@ -106,6 +123,8 @@ class ConsumerLoop {
   readonly #isolation: Overdue;
   /** Latest write of a healthy consumer, and the monotonic time at which an item was first left to it. */
   #yielded = { revision: 0, since: 0 };
+  /** Monotonic time of the next search for replacements that were left behind. */
+  #adoptAt = 0;
   #reader: SnapshotReader;
   #finished: readonly Settlement[] = [];
   /** Key of the consumer as it was last written. */
@@ -229,6 +248,7 @@ class ConsumerLoop {
   async #step(snapshot: QueueSnapshot): Promise<QueueSnapshot> {
     if (this.#stopWatching === undefined) return await this.#resync();
     if (this.#claims.size === 0) this.#endRunningAlone();
+    if (snapshot.hasReplacements && this.#space.runtime.monotonic() >= this.#adoptAt) return await this.#adopt();
     const plan = this.#plan(snapshot);
     // The first consumer in the order makes due entries ready. Another one does so only if they keep it from taking its own items.
     const hasPromotions = plan.promotions.length > 0 && (snapshot.predecessors.length === 0 || snapshot.head.entries.length > 0);
@@ -247,6 +267,12 @@ class ConsumerLoop {
     const snapshot = await this.#read(false);
     this.#watchOwnKey(snapshot.revision);
     return snapshot;
+  }
+
+  async #adopt(): Promise<QueueSnapshot> {
+    await this.#retry((options) => adoptReplacements(this.#space, options));
+    this.#adoptAt = this.#space.runtime.monotonic() + adoptionMs;
+    return await this.#read(false);
   }
 
   /** @param snapshot - undefined if it is too old to choose items from */
@@ -308,14 +334,35 @@ class ConsumerLoop {
     this.#own = snapshot.own?.keep();
     this.#declared = declared;
     this.#finished = this.#finished.filter((one) => !own.includes(one));
-    for (const { claim } of own) this.#claims.delete(claim.key);
-    for (const [at, one] of settlements.entries()) {
-      const isRecorded = result.succeeded ? (responses[at] as { succeeded: boolean }).succeeded : own.includes(one);
-      if (isRecorded) this.#consumer.settled(one.nextState);
-    }
     const found = responses.slice(-reads.length) as (KeyValue | undefined)[];
     for (const [at, { entry }] of newClaims.entries()) this.#begin(entry, found[2 * at], found[2 * at + 1]);
+    const finishing = settlements.map(async (one, at) => {
+      const hasApplied = result.succeeded && (responses[at] as { succeeded: boolean }).succeeded;
+      const isRecorded = hasApplied || (await this.#settleAlone(one, !result.succeeded && own.includes(one)));
+      if (isRecorded) this.#consumer.settled(one.nextState);
+    });
+    await Promise.all(finishing);
+    for (const { claim } of own) this.#claims.delete(claim.key);
     return snapshot;
+  }
+
+  /**
+   * Ends a claim that a replacement may have kept from being settled. Resolves with whether its next state was recorded.
+   *
+   * @param wasRecorded - result if the claim has already ended
+   */
+  async #settleAlone(settlement: Settlement, wasRecorded: boolean): Promise<boolean> {
+    const { claim, nextState } = settlement;
+    const { id } = nextState.entry;
+    const reading = this.#space.txn().then(get(claim.keyBytes), list(valueKey(id), { keysOnly: true }), get(replacementKey(id)));
+    for (let isRecorded = wasRecorded; ;) {
+      const [entry, value, replacement] = await this.#retry((options) => reading.commit(options));
+      if (entry?.modRevision !== claim.modRevision) return isRecorded;
+      // The replacement may have been removed since.
+      const operation = takingOver({ id, value: value?.kvs[0], entry, replacement }) ?? operationOf(settlement, this.#space.runtime.wall());
+      await this.#retry((options) => this.#space.txn().then(operation).commit(options));
+      isRecorded = replacement === undefined;
+    }
   }
 
   /** Returns the value of the own key. @param startedAt - start of the items that the same transaction claims */
@@ -329,6 +376,7 @@ class ConsumerLoop {
       after: `${after}`,
       passed: this.#reader.order.passed,
       failing: this.#consumer.isFailing || undefined,
+      replaces: true,
       // The fields below are for operators. Other consumers read this record too, so an idle one leaves out what it can.
       abandoned: abandoned || undefined,
       busySince,
@@ -392,7 +440,8 @@ class ConsumerLoop {
    * watches the one before it, and the second also checks that the first does its work. Resolves with true if the period that was
    * read has ended, and had no delayed entry.
    */
-  #waitForWork({ revision, predecessors, beforeThem, isStuck, isPaused, nextDueMs, isHorizon }: QueueSnapshot): Promise<boolean> {
+  #waitForWork(snapshot: QueueSnapshot): Promise<boolean> {
+    const { revision, predecessors, beforeThem, isStuck, isPaused, nextDueMs, isHorizon } = snapshot;
     const space = this.#space;
     const start = (resolve: (looksFar: boolean) => void, reject: (error: unknown) => void): (() => void) => {
       const undo: (() => void)[] = [];
@@ -444,6 +493,7 @@ class ConsumerLoop {
         else watchWork(checkSoon);
       };
       this.#wake = wake;
+      if (snapshot.hasReplacements) undo.push(later(space.runtime, this.#adoptAt - space.runtime.monotonic(), wake));
       const [farthest] = predecessors;
       if (this.#freeSlots() > 0 && farthest !== undefined) standBehind(farthest, predecessors.at(-1) ?? farthest);
       else if (this.#freeSlots() > 0) watchWork(resolve);
@@ -482,12 +532,19 @@ function unlessPaused(claims: readonly Operation[]): Operation[] {
       ];
 }
 
+/** Returns the operation that ends a claim, unless the item has a replacement. */
 function operationOf({ claim, nextState }: Settlement, nowMs: number): Operation {
+  return txn()
+    .if(key(claim.keyBytes).modRevision.equals(claim.modRevision), key(replacementKey(nextState.entry.id)).missing())
+    .then(del(claim.keyBytes), recording(nextState, nowMs));
+}
+
+function recording(nextState: NextState, nowMs: number): Operation {
   const { id } = nextState.entry;
-  if (nextState.kind === 'done') return moving(claim, del(valueKey(id)));
-  if (nextState.kind === 'dead') return moving(claim, put(deadKey(id), JSON.stringify(nextState.entry)));
+  if (nextState.kind === 'done') return del(valueKey(id));
+  if (nextState.kind === 'dead') return put(deadKey(id), JSON.stringify(nextState.entry));
   // Without a delay, the entry is due by every clock.
-  return moving(claim, put(laterKey(id, nextState.delayMs === 0 ? 0 : nowMs + nextState.delayMs), JSON.stringify(nextState.entry)));
+  return put(laterKey(id, nextState.delayMs === 0 ? 0 : nowMs + nextState.delayMs), JSON.stringify(nextState.entry));
 }
 
 /** Keeps the first of the values with the same id. A transaction must not write a key twice, which records written by hand could cause. */

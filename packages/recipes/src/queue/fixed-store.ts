@@ -19,6 +19,8 @@ export class FixedStore implements ItemStore {
   readonly #init: StoreInit;
   readonly #values = new Map<string, string>();
   readonly #places = new Map<string, Place>();
+  /** Items that wait for the end of an attempt with their id, with the monotonic time at which they are due. */
+  readonly #replacements = new Map<string, { readonly entry: Entry; readonly text: string; readonly dueAt: number }>();
   readonly #ready = new Map(priorities.map((priority) => [priority, new Set<Entry>()]));
   readonly #consumers = new Set<Consumer>();
   readonly #counts = { waiting: 0, delayed: 0, running: 0, dead: 0 };
@@ -33,7 +35,11 @@ export class FixedStore implements ItemStore {
     const found = this.#places.get(entry.id)?.state;
     const state = found === 'delayed' ? 'waiting' : found;
     if (state !== undefined && !replace) return state;
-    if (state === 'running' || state === 'dead') throw notReplaceable(this.#init, entry.id, state);
+    if (state === 'dead') throw notReplaceable(this.#init, entry.id, state);
+    if (state === 'running') {
+      this.#replacements.set(entry.id, { entry, text, dueAt: this.#init.client.runtime.monotonic() + delayMs });
+      return state;
+    }
     if (state === undefined && this.#values.size >= this.#init.maxItems) throw queueFull(this.#init, this.#counts.dead);
     this.#values.set(entry.id, text);
     this.#enter(entry, delayMs);
@@ -44,7 +50,8 @@ export class FixedStore implements ItemStore {
     if (signal?.aborted === true)
       throw recipeError('cancelled', `removing from the queue "${this.#init.name}" was cancelled`, signal.reason);
     const state = this.#places.get(id)?.state ?? 'gone';
-    if (state !== 'running') this.#move(id, undefined);
+    if (state === 'running') this.#replacements.delete(id);
+    else this.#move(id, undefined);
     return state;
   }
 
@@ -110,6 +117,12 @@ export class FixedStore implements ItemStore {
     this.#move(entry.id, { state: 'running' });
     const claim = { entry, text: this.#values.get(entry.id), token: ++this.#token, guard, lease, lost: lease.signal };
     consumer.attempt(claim, (nextState: NextState) => {
+      const replacement = this.#replacements.get(entry.id);
+      if (replacement !== undefined) {
+        this.#replacements.delete(entry.id);
+        this.#values.set(entry.id, replacement.text);
+        return this.#enter(replacement.entry, Math.max(0, replacement.dueAt - this.#init.client.runtime.monotonic()));
+      }
       if (nextState.kind === 'done') this.#move(entry.id, undefined);
       else if (nextState.kind === 'dead') this.#move(entry.id, { state: 'dead' });
       else this.#enter(nextState.entry, nextState.delayMs);

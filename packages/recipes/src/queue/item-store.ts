@@ -20,22 +20,26 @@ import { recipeError, wrapWithOutcome } from '../core/errors.ts';
 import { afterConflict, controllerUnder, later } from '../core/time.ts';
 import type { Consumer } from './consumer.ts';
 import { serve } from './consumer-loop.ts';
-import { locate, type Whereabouts, whereabouts } from './item-search.ts';
+import { locate, stateIn, unchanged, type Whereabouts, whereabouts } from './item-search.ts';
 import {
   count,
   countReads,
   countsIn,
   type Entry,
+  entering,
+  fieldsOf,
   keys,
   latenessMax,
   laterKey,
+  ownerOf,
   readyKey,
+  replacementKey,
   rootOf,
   sequenceIn,
-  stateOf,
   tailKey,
   valueKey,
 } from './layout.ts';
+import { storingReplacement } from './replacement.ts';
 import type { QueueAdded, QueueCounts, QueueRemoved } from './types.ts';
 
 export interface StoreInit {
@@ -81,7 +85,7 @@ interface Room {
 
 /** State of the queue before an `add`. */
 interface Counters {
-  /** Keys of the values that were looked for and found. */
+  /** Keys of the values and replacements that were looked for and found. */
   readonly existing: ReadonlySet<string>;
   readonly tails: readonly KeyValue[];
   readonly added: KeyValue | undefined;
@@ -98,8 +102,8 @@ interface Call {
 
 /** Transaction that changes one item. */
 interface Write {
-  /** Only a creation can still apply after the item has changed. */
-  readonly kind: 'create' | 'replace' | 'remove';
+  /** `follow` stores the replacement of a running item. Only it and a creation can still apply after `remove` has found nothing to delete. */
+  readonly kind: 'create' | 'follow' | 'replace' | 'remove';
   readonly id: string;
   readonly marker: string;
   readonly conditions: readonly Comparison[];
@@ -117,25 +121,15 @@ export function queueFull({ name, maxItems }: StoreInit, dead: number): Conclave
 }
 
 export function notReplaceable({ name }: StoreInit, id: string, state: 'running' | 'dead'): ConclaveError {
-  const cause = state === 'dead' ? 'is a dead letter' : 'is running';
-  const cure = state === 'dead' ? 'remove it first' : 'add it again when the attempt has ended, or use another id';
+  const cause = state === 'dead' ? 'is a dead letter' : 'is running, and the queue has a consumer of Conclave 0.9.0 or older';
+  const cure = state === 'dead' ? 'remove it first' : 'update all consumers, or add it again when the attempt has ended';
   const message = `the item "${id}" of the queue "${name}" ${cause}, so it was not replaced: ${cure}`;
   return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { state } });
 }
 
 function mayStillArrive({ name }: StoreInit, id: string): ConclaveError {
-  const cause = `the item "${id}" is not in the queue "${name}", but an earlier add may still arrive, and the full store cannot record its removal`;
+  const cause = `an earlier add of the item "${id}" to the queue "${name}" may still arrive, and the full store cannot record its removal`;
   return new ConclaveError({ code: 'no-space', message: `${cause}: remove it again when the store has room`, outcome: 'not-applied' });
-}
-
-/** Returns the conditions that an item is still as it was found. */
-function unchanged({ value, entry }: Whereabouts): Comparison[] {
-  return [value, entry].flatMap((kv) => (kv === undefined ? [] : [key(kv.keyBytes).modRevision.equals(kv.modRevision)]));
-}
-
-function stateIn({ value, entry }: Whereabouts): QueueRemoved['state'] {
-  if (entry !== undefined) return stateOf(entry.key) ?? 'waiting';
-  return value === undefined ? 'gone' : 'waiting';
 }
 
 /** Queue in etcd. layout.ts has its keys, and DESIGN.md its rules. */
@@ -235,9 +229,16 @@ export class SharedStore implements ItemStore {
     for (let round = 0; ; round++) {
       const marker = `${unique}-${round}`;
       const old = replace ? await this.#replaceable(id, call) : undefined;
+      if (old !== undefined && (await this.#mustFollow(old, call))) {
+        const operations = [storingReplacement(entry, text, this.#dueMsOf(addition))];
+        if (await this.#write({ kind: 'follow', id, marker, conditions: unchanged(old), operations }, call)) return 'running';
+        await afterConflict(this.#space.runtime, round);
+        continue;
+      }
       // A generated id can exist only after a write of this call.
-      const { existing, tails, added, hasConsumer } = await this.#read(id === unique && round === 0 ? [] : [value], rest, waiting);
-      if (old === undefined && existing.has(value)) {
+      const wanted = id === unique && round === 0 ? [] : [value, replacementKey(id)];
+      const { existing, tails, added, hasConsumer } = await this.#read(wanted, rest, waiting);
+      if (old === undefined && wanted.some((one) => existing.has(one))) {
         const state = replace ? 'gone' : stateIn(await whereabouts(this.#space, id, rest()));
         if (state !== 'gone') return state === 'delayed' ? 'waiting' : state;
         continue;
@@ -246,15 +247,12 @@ export class SharedStore implements ItemStore {
       if (hasRoom === undefined) continue;
       const tail = tailKey(entry.priority);
       const sequence = sequenceIn(tails, entry.priority);
-      const place =
-        delayMs > 0 ? laterKey(id, addition.dueMs ?? this.#space.runtime.wall() + delayMs) : readyKey(entry, { sequence, rank: 0 });
+      const place = delayMs > 0 ? laterKey(id, this.#dueMsOf(addition)) : readyKey(entry, { sequence, rank: 0 });
       const conditions = old === undefined ? [key(value).missing(), ...hasRoom] : unchanged(old);
       conditions.push(key(tail).version.lessThan(sequence + latenessMax));
-      const operations: Operation[] = [put(value, text)];
+      const operations: Operation[] = [put(value, text), ...entering(entry, place, old?.entry)];
       if (old === undefined) operations.push(put(keys.added, JSON.stringify({ maxItems: this.#init.maxItems })));
-      // A transaction must not delete a key that it puts.
-      else if (old.entry !== undefined && old.entry.key !== place) operations.push(del(old.entry.keyBytes));
-      operations.push(put(place, JSON.stringify(entry)));
+      if (old?.replacement !== undefined) operations.push(del(old.replacement.keyBytes));
       if (delayMs === 0) operations.push(put(tail, ''));
       if (await this.#write({ kind: old === undefined ? 'create' : 'replace', id, marker, conditions, operations }, call)) {
         const version = added?.version ?? 0n;
@@ -266,12 +264,28 @@ export class SharedStore implements ItemStore {
     }
   }
 
-  /** Returns the waiting or delayed item with an id, or undefined if there is no item. */
+  /** Returns the time by the wall clock at which an item is due. Without a delay that is 0, which is due by every clock. */
+  #dueMsOf({ delayMs, dueMs }: Addition): number {
+    return delayMs === 0 ? 0 : (dueMs ?? this.#space.runtime.wall() + delayMs);
+  }
+
+  /** Returns the item with an id, or undefined if there is none. Refuses a dead letter. */
   async #replaceable(id: string, { rest }: Call): Promise<Whereabouts | undefined> {
     const found = await locate(this.#space, id, rest);
     const state = stateIn(found);
-    if (state === 'running' || state === 'dead') throw notReplaceable(this.#init, id, state);
+    if (state === 'dead') throw notReplaceable(this.#init, id, state);
     return state === 'gone' ? undefined : found;
+  }
+
+  /** Returns whether a living consumer runs an item, so that its replacement must wait. Refuses if a consumer would overlook that. */
+  async #mustFollow(old: Whereabouts, { rest }: Call): Promise<boolean> {
+    if (old.entry === undefined || stateIn(old) !== 'running') return false;
+    const ownerKey = keys.consumers + ownerOf(old.entry);
+    // A key without a lease was written by hand, and is no consumer.
+    const consumers = (await this.#space.list(prefix(keys.consumers), rest())).kvs.filter(({ lease }) => lease !== 0n);
+    if (!consumers.some((kv) => kv.key === ownerKey)) return false;
+    if (consumers.some((kv) => fieldsOf(kv)['replaces'] !== true)) throw notReplaceable(this.#init, old.id, 'running');
+    return true;
   }
 
   /** Returns the conditions that the queue has room, or undefined if another call has just filled it with the item to replace. */
@@ -297,16 +311,21 @@ export class SharedStore implements ItemStore {
     for (let round = 0; ; round++) {
       const found = await locate(this.#space, id, call.rest);
       const state = stateIn(found);
-      if (state === 'gone' && [...this.#unknownWrites.values()].some((write) => write.id === id && write.kind === 'create')) {
+      // A running item loses only its replacement.
+      const doomed = (state === 'running' ? [found.replacement] : [found.value, found.entry, found.replacement]).filter(
+        (kv) => kv !== undefined,
+      );
+      const lateKind = state === 'running' ? 'follow' : 'create';
+      if (doomed.length === 0 && this.#unknownWrites.values().some((write) => write.id === id && write.kind === lateKind)) {
         // The store was full, or an add has failed since this call began.
         await this.#endUnknownWrites(id, call).catch((error: unknown) => {
           throw isConclaveError(error, 'no-space') ? mayStillArrive(this.#init, id) : error;
         });
         continue;
       }
-      if (state === 'gone' || state === 'running') return state;
+      if (doomed.length === 0) return state;
       const conditions = unchanged(found);
-      const operations = [del(valueKey(id)), ...(found.entry === undefined ? [] : [del(found.entry.keyBytes)])];
+      const operations = doomed.map((kv) => del(kv.keyBytes));
       try {
         if (await this.#write({ kind: 'remove', id, marker: `${unique}-${round}`, conditions, operations }, call)) return state;
       } catch (error) {

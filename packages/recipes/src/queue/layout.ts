@@ -41,6 +41,8 @@ export const keys = {
   waiting: 'waiting/',
   later: 'waiting/later/',
   claims: 'claims/',
+  /** Contains the items that wait for the end of an attempt with their id. */
+  replacements: 'replacements/',
   consumers: 'consumers/',
   dead: 'dead/',
 } as const;
@@ -72,6 +74,7 @@ const digits = (number: number): string => `${Math.max(0, Math.ceil(number))}`.p
 export const rootOf = (name: string): string => `${queueRoot}${namePart(name)}/`;
 export const valueKey = (id: string): string => keys.values + namePart(id);
 export const deadKey = (id: string): string => keys.dead + namePart(id);
+export const replacementKey = (id: string): string => keys.replacements + namePart(id);
 export const tailKey = (priority: number): string => `${keys.tails}${priority}`;
 export const laterKey = (id: string, dueMs: number): string => `${keys.later}${digits(dueMs)}/${namePart(id)}`;
 
@@ -139,6 +142,13 @@ export function moving(from: KeyValue, ...operations: Operation[]): Operation {
   return txn()
     .if(key(from.keyBytes).modRevision.equals(from.modRevision))
     .then(del(from.keyBytes), ...operations);
+}
+
+/** Returns the operations that write an entry at the key `place`, and delete the one that the item had. */
+export function entering(entry: Entry, place: string, old: KeyValue | undefined): Operation[] {
+  // A transaction must not delete a key that it puts.
+  const leaving = old === undefined || old.key === place ? [] : [del(old.keyBytes)];
+  return [...leaving, put(place, JSON.stringify(entry))];
 }
 
 export interface DueEntries {

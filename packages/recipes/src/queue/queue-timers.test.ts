@@ -51,16 +51,15 @@ describe('in virtual time', () => {
       expect(await c.run(mails.counts())).toEqual(empty);
     });
 
-    test('a running item is neither removed nor replaced, and a dead one is only removed', async () => {
+    test('a running item is not removed, and a dead one is not replaced', async () => {
       const mails = await open({ fixed });
       await c.run(mails.add(1, { id: 'a' }));
       await c.run(mails.consume({ maxAttempts: 1 }, () => wait(5_000).then(fail)));
-      const refusal = (state: string) => ({ code: 'conflict', outcome: 'not-applied', details: { state } });
       await c.advance(1_000);
       expect(await c.run(mails.remove('a'))).toEqual({ isRemoved: false, state: 'running' });
-      await expect(c.run(mails.add(2, { id: 'a', replace: true }))).rejects.toMatchObject(refusal('running'));
       await c.advance(5_000);
-      await expect(c.run(mails.add(2, { id: 'a', replace: true }))).rejects.toMatchObject(refusal('dead'));
+      const refusal = { code: 'conflict', outcome: 'not-applied', details: { state: 'dead' } };
+      await expect(c.run(mails.add(2, { id: 'a', replace: true }))).rejects.toMatchObject(refusal);
       expect(await c.run(mails.remove('a'))).toEqual({ isRemoved: true, state: 'dead' });
       expect(await c.run(mails.counts())).toEqual(empty);
     });
@@ -138,25 +137,21 @@ describe('in virtual time', () => {
     const mails = await open();
     await c.run((await queue(await c.client(), 'mails')).consume((item) => began.push(item) && wait(100)));
     const expected: string[] = [];
-    const seen = new Set<string>();
+    const seen = new Set<string | undefined>();
     for (let step = 0; step < 120; step++) {
       const id = `${step}`;
       const at = after(200);
       await c.run(mails.add(id, { id, at }));
       await c.advance(at.getTime() - client.runtime.wall() - 30 + step / 2);
-      const replace = () =>
-        mails.add(`${id} new`, { id, replace: true }).then(
-          () => 'replaced',
-          ({ details }) => details.state,
-        );
+      const replace = () => mails.add(`${id} new`, { id, replace: true }).then(({ state }) => state);
       const found = await c.run(step % 2 === 0 ? mails.remove(id).then(({ state }) => state) : replace());
       seen.add(found);
       if (found === 'running') expected.push(id);
-      if (found === 'replaced') expected.push(`${id} new`);
+      if (step % 2 === 1) expected.push(`${id} new`);
       await c.advance(300);
     }
     expect(values()).toEqual(expected);
-    expect([...seen]).toEqual(expect.arrayContaining(['delayed', 'running', 'replaced']));
+    expect([...seen]).toEqual(expect.arrayContaining(['delayed', 'running', 'waiting']));
     expect((await c.run(client.list(prefix(`${root}values/`)))).count).toBe(0);
   });
 

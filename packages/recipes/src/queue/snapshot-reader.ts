@@ -15,6 +15,8 @@ export interface QueueSnapshot extends Pick<OrderPosition, 'predecessors' | 'bef
   /** Key of this consumer. */
   readonly own: KeyValue | undefined;
   readonly isPaused: boolean;
+  /** True if a replacement waits for the end of an attempt, or was left behind. */
+  readonly hasReplacements: boolean;
   /** Other consumers that were listed, and do not fail every item. */
   readonly healthyOthers: readonly Registered[];
   /** Ready entries after those that the consumers before this one will take. None while the queue is paused. */
@@ -43,6 +45,7 @@ const emptySnapshot: Omit<QueueSnapshot, 'revision' | 'own'> = {
   beforeThem: undefined,
   isStuck: false,
   isPaused: false,
+  hasReplacements: false,
   healthyOthers: [],
   head: { entries: [], isComplete: false },
   due: [],
@@ -81,6 +84,7 @@ export class SnapshotReader {
       ...consumers.reads,
       list(this.#ownKey),
       count(keys.paused),
+      count(prefix(keys.replacements)),
       list(prefix(keys.tails)),
       list(laterRange(untilMs), { limit: batchMax }),
       ...this.#heads.reads(Math.ceil(1.5 * this.#ahead) + wants + extraEntries),
@@ -96,10 +100,10 @@ export class SnapshotReader {
   }
 
   #take(listed: Listed, results: readonly ListResult[], { revision, untilMs }: { revision: bigint; untilMs: number }): QueueSnapshot {
-    const [ownKeys, pause, tails, delayed, ...pages] = results as [ListResult, ListResult, ListResult, ListResult, ...ListResult[]];
+    const [ownKeys, pause, replacements, tails, delayed] = results as [ListResult, ListResult, ListResult, ListResult, ListResult];
     const own = ownKeys.kvs.find(({ lease }) => lease !== 0n);
     const isPaused = pause.count > 0;
-    const head = this.#heads.take(pages, tails.kvs);
+    const head = this.#heads.take(results.slice(5), tails.kvs);
     const { entries, isComplete } = isPaused ? { entries: [], isComplete: true } : head;
     const nowMs = this.#wall();
     const due = delayed.kvs.filter((kv) => numberIn(kv) <= nowMs);
@@ -113,6 +117,7 @@ export class SnapshotReader {
       beforeThem,
       isStuck,
       isPaused,
+      hasReplacements: replacements.count > 0,
       healthyOthers: listed.consumers.filter(({ kv, fields }) => kv.key !== this.#ownKey && fields['failing'] !== true),
       head: { entries: entries.slice(this.#ahead), isComplete },
       due,

@@ -20,8 +20,9 @@ export interface QueueAddOptions extends CallOptions {
   /** Id of up to 200 characters. While the queue has an item with this id, nothing is added, except with `replace`. Default: a random id. */
   readonly id?: string | undefined;
   /**
-   * Replaces a waiting or delayed item with this `id` in one transaction, also in a full queue. Nothing of the old item stays: its
-   * value, time, priority and attempts are those of a new one. Costs as much as {@link WorkQueue.remove}. Default: false.
+   * Replaces the item with this `id` in one transaction, also in a full queue. Nothing of the old item stays: its value, time, priority
+   * and attempts are those of a new one. A running item first ends its attempt, and is then not retried. Costs as much as
+   * {@link WorkQueue.remove}. Default: false.
    */
   readonly replace?: boolean | undefined;
   /** Maximum time for which the call waits for the store, in milliseconds. Default: the `deadlineMs` of the client for each request. */
@@ -34,8 +35,8 @@ export interface QueueAdded {
   /** False if the queue already had an item with this id. That item stays as it is, except with `replace`. */
   readonly isNew: boolean;
   /**
-   * State of the item that the queue already had; missing if the item is new. `waiting` includes a delay. Only a waiting item is
-   * certain to be worked on after this call.
+   * State of the item that the queue already had; missing if the item is new. `waiting` includes a delay. Without `replace`,
+   * only a waiting item is certain to be worked on after this call.
    */
   readonly state?: 'waiting' | 'running' | 'dead';
 }
@@ -155,15 +156,15 @@ export interface WorkQueue<T> {
    * Adds an item, whose value is stored as JSON of at most 64 KiB. A request that is lost or late never adds it twice. After an error
    * with the outcome `unknown`, the item may have been added. Refuses a value of which JSON would lose a part, such as a Set.
    *
-   * @throws ConclaveError `conflict` if `replace` meets an item that is `running` or `dead`, which `details.state` tells.
-   * Also `queue-full`, `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
+   * @throws ConclaveError `conflict` if `replace` meets an item that is `dead`, or `running` while the queue has a consumer of 0.9.0 or
+   * older. `details.state` tells which. Also `queue-full`, `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
    */
   add(value: T, options?: QueueAddOptions): Promise<QueueAdded>;
   /**
-   * Deletes a waiting, delayed or dead item, and leaves a running one alone. The journal does not record it. To find the item, the
-   * server visits all waiting and delayed ones. After an error with the outcome `unknown`, the item may have been removed.
+   * Deletes a waiting, delayed or dead item. Leaves a running one alone, but cancels its replacement. The journal does not record it.
+   * To find the item, the server visits all waiting and delayed ones. After an error with the outcome `unknown`, the item may have been removed.
    *
-   * @throws ConclaveError `no-space` if the store is full, and the item is missing after an `add` on this object with the outcome `unknown`.
+   * @throws ConclaveError `no-space` if the store is full, and an `add` on this object with the outcome `unknown` may still arrive.
    * Also `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
    */
   remove(id: string, options?: CallOptions): Promise<QueueRemoved>;

@@ -152,6 +152,28 @@ test('a late request of a replacement does not undo the next one of another proc
   expect(await other.counts()).toMatchObject({ waiting: 0, delayed: 1 });
 });
 
+test.each([false, true])('remove cancels the late replacement of a running item, or rejects if the store is full: %s', async (isFull) => {
+  await using server = await startServer({ quotaBackendBytes: 2 ** 21 });
+  const patience = new AbortController();
+  const wire = delaying(server.transport, 'ada@example.com', () => patience.abort());
+  await using client = await connectOver(wire.transport);
+  const mails = await queue(client, 'mails');
+  const began = Promise.withResolvers<AbortSignal>();
+  await mails.add('first', { id: '7' });
+  await mails.consume({ ttlSeconds: 600 }, ({ signal }) => {
+    began.resolve(signal);
+    return new Promise((resolve) => signal.addEventListener('abort', resolve));
+  });
+  await began.promise;
+  const late = mails.add('ada@example.com', { id: '7', replace: true, signal: patience.signal });
+  await expect(late).rejects.toMatchObject({ outcome: 'unknown' });
+  if (isFull) await fill(client);
+  const result = await mails.remove('7').catch(({ code }) => code);
+  expect(result).toEqual(isFull ? 'no-space' : { isRemoved: false, state: 'running' });
+  if (!isFull) await wire.deliver();
+  expect(await client.get('conclave/queue/1/mails/replacements/7')).toBeUndefined();
+});
+
 test('a key that a session has released does not stay when its first request arrives', async () => {
   await using server = await startServer();
   const wire = delaying(server.transport, 'workers/7');
