@@ -126,6 +126,18 @@ describe('in virtual time', () => {
     expect(await storedKeys()).toEqual(['values/a', expect.stringMatching(/^waiting\/later\/\d+\/a$/)]);
   });
 
+  test('a reminder that runs while its client drains sets its next timer', async () => {
+    const worker = await c.client();
+    const mails = await queue<unknown>(worker, 'mails');
+    await c.run(mails.consume(slowly(() => mails.add('new', { ...replacing, delayMs: 60_000 }))));
+    await c.run(mails.add('old', { id: 'a' }));
+    await c.advance(9_000);
+    await c.run(worker.drain());
+    await c.run((await open()).consume(note));
+    await c.advance(70_000);
+    expect(began.slice(1)).toEqual([{ value: 'new', attempt: 1, priority: 0, second: 70 }]);
+  });
+
   test.each([
     ['before', 0],
     ['after', 15_000],

@@ -359,7 +359,7 @@ export class WorkQueueOperations {
     return await this.#sweep(name, { action: 'discard', targets: deadTargets(checked), change: deleting }, checked);
   }
 
-  /** Deletes the waiting and delayed items for good. Leaves running items, dead letters, and items that arrive during the call. */
+  /** Deletes the waiting and delayed items for good. Leaves running items with their replacements, dead letters, and later arrivals. */
   async purge(name: string, options: QueueSweepOptions = {}): Promise<WorkQueueChanged> {
     return await this.#sweep(name, { action: 'purge', targets: [prefix(keys.waiting)], change: deleting }, purgeTable.check(options));
   }
