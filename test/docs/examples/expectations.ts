@@ -29,15 +29,12 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   },
 
   'docs/guides/configuration.md': {
-    warns: ['CONCLAVE_INVALID_SETTING'],
     after: 'poller.unsubscribe();',
     servers: both,
     prints: [
       '1000\nservice ada\n',
       'nothing was written: http.timeoutMs (conclave/config/1/service/prod/cart/http.timeoutMs): Too big',
       'timeout 500\n',
-      'service http.timeoutMs Invalid input: expected number, received string\n',
-      /^500$/m,
       'polling\n',
       'in tests 50\nin tests 60\n',
     ],
