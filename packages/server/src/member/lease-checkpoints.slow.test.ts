@@ -168,14 +168,55 @@ describe('a lease of 10 s', () => {
   });
 });
 
-it('writes few entries for an abandoned lease of an hour, and a new leader adds five minutes at most', async () => {
-  await start(['a'], { heartbeatMs: 1000, electionMs: 5000 });
-  await grant(1n, 3600);
-  const before = await lastIndex();
-  await world.runtime.advance(3_500_000);
-  expect((await lastIndex()) - before).toBeLessThan(10);
-  await restartLeader();
-  expect(await secondsLeft(1n)).toBeLessThan(100 + 310);
+describe('a long lease', () => {
+  const slowBeat = { heartbeatMs: 1000, electionMs: 5000 };
+
+  describe.each([
+    { changes: 'leadership moves', names: three, change: () => moveLeader() },
+    { changes: 'the only member restarts', names: ['a'], change: restartLeader },
+  ])('when $changes', ({ names, change }) => {
+    it.each([100, 155, 1200, 3300])('after %d s of an hour gets at most two minutes more', async (passedSeconds) => {
+      await start(names, slowBeat);
+      await world.runtime.advance(300_000);
+      await grant(1n, 3600);
+      await world.runtime.advance(passedSeconds * 1000);
+      await change();
+      const addedSeconds = (await secondsLeft(1n)) - (3600 - passedSeconds);
+      expect(addedSeconds).toBeGreaterThanOrEqual(0);
+      expect(addedSeconds).toBeLessThanOrEqual(120);
+    });
+  });
+
+  it('counts from its last renewal, which has cleared a checkpoint', async () => {
+    await start(three, slowBeat);
+    await grant(1n, 3600);
+    await world.runtime.advance(600_000);
+    await renew(1n);
+    await world.runtime.advance(600_000);
+    await moveLeader();
+    const leftSeconds = await secondsLeft(1n);
+    expect(leftSeconds).toBeGreaterThanOrEqual(3000);
+    expect(leftSeconds).toBeLessThanOrEqual(3120);
+  });
+
+  it('costs about one entry a minute while nobody renews it', async () => {
+    await start(['a'], slowBeat);
+    await grant(1n, 3600);
+    const before = await lastIndex();
+    await world.runtime.advance(3_500_000);
+    expect((await lastIndex()) - before).toBeLessThanOrEqual(60);
+  });
+
+  it.each([60, 300])('of %d s causes no entries while it is renewed as by the client of Go', async (ttl) => {
+    await start(['a'], slowBeat);
+    await grant(1n, ttl);
+    const before = await lastIndex();
+    for (let round = 0; round < 6; round++) {
+      await world.runtime.advance((ttl * 1000) / 3 + 500);
+      await renew(1n);
+    }
+    expect(await lastIndex()).toBe(before);
+  });
 });
 
 it('writes no checkpoint while a member runs the release before', async () => {

@@ -21,8 +21,8 @@ export interface CountedLease {
 
 /** Shortest pause between entries that no renewal waits for, and the time that a leader needs to write its first. */
 export const checkpointPaceMs = 500;
-/** Longest pause between entries while a lease has a checkpoint, as in etcd. */
-const longestPauseMs = 300_000;
+/** Longest pause between entries while a lease has a checkpoint. A new leader adds the time since the last entry to each such lease. */
+const longestPauseMs = 60_000;
 /** Leases in one entry, which is applied in one turn. */
 const batchLeases = 1000;
 

@@ -167,6 +167,17 @@ describe('checkpoints', () => {
     }
     expect(entries.map(({ endsAtMs }) => endsAtMs.length)).toEqual(Array(100).fill(1000));
   });
+
+  it('of many long leases are decided in several turns, so that the leader keeps answering', async () => {
+    let decided = 0;
+    const { runtime, table, keeper } = setUp({ isAllowed: () => ++decided < 0, propose: () => Promise.resolve() });
+    keeper.promote(1, 0);
+    for (let id = 1n; id <= 20_000n; id++) table.grant(id, 3600);
+    const afterFirstTurn = new Promise<number>((resolve) => runtime.timer(101_000, () => resolve(decided)));
+    await runtime.advance(102_000);
+    expect(await afterFirstTurn).toBe(5000);
+    expect(decided).toBe(20_000);
+  });
 });
 
 describe('lease expiry', () => {

@@ -35,6 +35,10 @@ const returnMsMax = 3000;
 const deadMax = 500;
 /** Pause after a failed revoke. */
 const retryMs = 1000;
+/** Longest silence before a checkpoint, which a new leader adds to a lease. A healthy holder of five minutes renews just in time. */
+const silenceMsMax = 101_000;
+/** Countdowns that are looked at in one turn. After a change of leader, those of all long leases are due together, again and again. */
+const collectMax = 5000;
 
 /** A lease as the leader counts it down. */
 export interface LeaseRemaining {
@@ -60,7 +64,7 @@ export function minLeaseTtlSeconds(electionTimeoutMs: number): number {
 
 /** Returns the time without a renewal after which a lease gets a checkpoint. Clients renew after a third of the TTL, Go's up to 500 ms later. */
 function silenceMs(ttlSeconds: number): number {
-  return ttlSeconds * 500 + 500;
+  return Math.min(ttlSeconds * 500 + 500, silenceMsMax);
 }
 
 /**
@@ -275,7 +279,9 @@ export class LeaseKeeper implements LeaseListener {
 
   #collectDue(): void {
     const now = this.#options.runtime.monotonic();
-    for (let top = this.#heap.peek(); top !== undefined && top.dueAt <= now; top = this.#heap.peek()) {
+    for (let count = 0; count < collectMax; count++) {
+      const top = this.#heap.peek();
+      if (top === undefined || top.dueAt > now) return;
       this.#heap.pop();
       if (this.#countdowns.get(top.id) !== top) continue; // Revoked since.
       if (top.deadline <= now) {
