@@ -26,4 +26,18 @@ export const ownerLockMutants: readonly Mutant[] = [
     ],
     finders: [simulatedWith('owner-locks', 20)],
   },
+  {
+    name: 'owner-token-counts-for-any-grant',
+    origin: 'planted: a call with the token of an ended grant extends or unlocks the next grant of its owner',
+    edits: [{ file: 'packages/recipes/src/waitlist/owner-entry.ts', find: ' && kv.createRevision === this.token', replace: '' }],
+    finders: [simulatedWith('owner-locks', 20), { file: 'packages/recipes/src/lock/owner-lock.test.ts' }],
+  },
+  {
+    name: 'owner-token-enters-the-queue',
+    origin: 'planted: a heartbeat whose grant has ended queues for the lock, and blocks others',
+    edits: [
+      { file: 'packages/recipes/src/waitlist/owner-call.ts', find: 'if (this.#claim.token !== undefined) return undefined;', replace: '' },
+    ],
+    finders: [{ file: 'packages/recipes/src/lock/owner-lock.test.ts' }],
+  },
 ];

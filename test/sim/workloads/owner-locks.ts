@@ -13,6 +13,8 @@ interface Call {
   readonly owner: string | undefined;
   /** Time after its start before which it lets no lock end: 0 for `unlock`. */
   readonly lastsMs: number;
+  /** Token that the call has passed. */
+  readonly given: bigint | undefined;
   readonly start: number;
   end: number;
   token?: bigint;
@@ -27,7 +29,7 @@ const epochMs = 6_000;
 /** Share of a lease that is left on the fastest clock. */
 const leaseShare = 0.98;
 
-/** Checks locks of owners beside plain locks: none ends early, tokens rise, and `unlock` tells the truth. */
+/** Checks locks of owners beside plain locks: none ends early, tokens rise, `unlock` tells the truth, and `token` takes no lock anew. */
 export class OwnerLocksCheck implements RecipeCheck {
   readonly #world: World;
   readonly #calls: Call[] = [];
@@ -56,10 +58,12 @@ export class OwnerLocksCheck implements RecipeCheck {
     const taken = this.#calls.filter(({ token }) => token !== undefined) as (Call & { token: bigint })[];
     for (const one of taken) {
       const until = this.#promisedUntil(one);
+      if (one.given !== undefined && one.given !== one.token) findings.add('token', `${describe(one)}, but has passed ${one.given}`);
       for (const other of this.#calls.filter(({ names }) => names.some((name) => one.names.includes(name)))) {
         const fault = (rule: string): void => findings.add(rule, `${describe(one)}, which lasts until ${until}`, [describe(other)]);
         const isOwners = other.owner !== undefined && other.owner === one.owner;
-        if (other.wasHeld === false && isOwners && other.start > one.end && other.end < this.#promisedUntil(one, other)) fault('unlock');
+        const isDenied = other.wasHeld === false && isOwners && (other.given ?? one.token) === one.token;
+        if (isDenied && other.start > one.end && other.end < this.#promisedUntil(one, other)) fault('unlock');
         if (other === one || other.token === undefined) continue;
         if (other.token > one.token && other.end < until) fault('exclusion');
         if (other.token === one.token ? !isOwners : other.token < one.token && other.start > one.end) fault('token-order');
@@ -75,7 +79,8 @@ export class OwnerLocksCheck implements RecipeCheck {
   #promisedUntil(call: Call, except?: Call): number {
     if (call.owner === undefined) return call.heldAt ?? 0;
     const later = this.#calls.filter((one) => one !== except && one.owner === call.owner && one.end >= call.start);
-    return Math.min(...later.map(({ start, lastsMs }) => start + lastsMs));
+    const concerned = later.filter(({ given }) => (given ?? call.token) === call.token);
+    return Math.min(...concerned.map(({ start, lastsMs }) => start + lastsMs));
   }
 
   async #step(process: ClientProcess, signal: AbortSignal): Promise<void> {
@@ -87,19 +92,22 @@ export class OwnerLocksCheck implements RecipeCheck {
     const wait = { timeoutMs: random.pick([0, 300, 3_000, 6_000]), signal };
     const action = random.pick(['plain', 'plain', 'unlock', 'try', 'lock', 'lock', 'lock'] as const);
     const lastsMs = action === 'unlock' ? 0 : ttlSeconds * 1_000 * leaseShare;
+    const last = this.#calls.findLast((one) => one.owner === owner && one.token !== undefined);
+    const token = action !== 'plain' && random.below(3) === 0 ? last?.token : undefined;
     const call: Call = {
       process,
       names,
       owner: action === 'plain' ? undefined : owner,
       lastsMs,
+      given: token,
       start: this.#now(),
       end: Number.POSITIVE_INFINITY,
     };
     this.#calls.push(call);
     try {
-      if (action === 'unlock') call.wasHeld = await unlock(client, names, { owner, signal });
-      if (action === 'lock') call.token = (await lock(client, names, { owner, ttlSeconds, ...wait })).token;
-      if (action === 'try') Object.assign(call, { token: (await tryLock(client, names, { owner, ttlSeconds, signal }))?.token });
+      if (action === 'unlock') call.wasHeld = await unlock(client, names, { owner, token, signal });
+      if (action === 'lock') call.token = (await lock(client, names, { owner, token, ttlSeconds, ...wait })).token;
+      if (action === 'try') Object.assign(call, { token: (await tryLock(client, names, { owner, token, ttlSeconds, signal }))?.token });
       if (action !== 'plain') return;
       await lock(client, names, { ttlSeconds, ...wait }, async (held) => {
         Object.assign(call, { token: held.token, end: this.#now() });

@@ -95,14 +95,15 @@ export function lock(
 /**
  * Acquires the lock `name` for an owner, or extends it at once if that owner holds it. No process renews it: it lasts until
  * {@link unlock}, or for at least `ttlSeconds`, whatever happens to this process. The call is safe to repeat, also in another process.
- * A token that differs from the last one shows that the lock had ended in between.
+ *
+ * With `token`, it only extends that grant, and never waits for another holder. If the grant has ended, it rejects with `lock-lost`.
  *
  * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `conflict` if the owner holds one of the names with a different list.
  * With the outcome `unknown`, the owner may hold the lock.
  * @example
  * ```ts
  * const { token } = await lock(client, 'cart/42', { owner: 'checkout-7', ttlSeconds: 120 });
- * const extended = await lock(client, 'cart/42', { owner: 'checkout-7', ttlSeconds: 120 });
+ * const extended = await lock(client, 'cart/42', { owner: 'checkout-7', ttlSeconds: 120, token });
  * console.log(extended.token === token); // true
  * ```
  */
@@ -185,7 +186,10 @@ export function tryLock<Result>(
   name: LockName,
   ...given: BodyArguments<(held: Lock) => Result | PromiseLike<Result>, TryLockOptions | undefined>
 ): Promise<Awaited<Result> | undefined>;
-/** Acquires or extends the lock of an owner, as {@link lock} does. Returns undefined if another holds it or waits for it. */
+/**
+ * Acquires or extends the lock of an owner, as {@link lock} does. Returns undefined if another holds it or waits for it, or if the grant
+ * of `token` has ended.
+ */
 export function tryLock(
   client: Namespace | undefined,
   name: LockName,
@@ -219,7 +223,8 @@ async function tryToTake<Result>(
 
 /**
  * Ends the lock of an owner, from any process. Returns whether that owner held it: false means that the lock had ended, so that others
- * may have had it since. Never touches another holder, and does not stop calls of the owner that still wait.
+ * may have had it since. Never touches another holder, and does not stop calls of the owner that still wait. Takes the options of
+ * {@link lock}. With `token`, it ends only that grant.
  *
  * @throws ConclaveError `conflict` if the owner holds one of the names with a different list, `unavailable`, `deadline-exceeded`, `cancelled`
  * @example

@@ -64,6 +64,77 @@ test('is unlocked only by its owner, and leaves nothing behind', async () => {
   expect(await c.run(two.lease.list())).toEqual([]);
 });
 
+test.each([120, 600])('is extended by %i s with its token, also as digits, in front of a waiter', async (ttlSeconds) => {
+  await using it = await fleet();
+  const { c, one, two, three } = it;
+  const first = await c.run(lock(one, ['a', 'b'], { ...ada, token: undefined }));
+  lock(three, 'a', bob).catch(() => undefined);
+  await c.advance(100_000);
+  for (const token of [first.token, `${first.token}`, Number(first.token)])
+    for (const take of [lock, tryLock])
+      expect(await c.run(take(two, ['a', 'b'], { owner: 'ada', ttlSeconds, token }))).toMatchObject({ token: first.token });
+  await c.advance(ttlSeconds * 1_000 - 500);
+  expect(await c.run(writes(two, first))).toBe(true);
+});
+
+test.each<[string, (client: Client) => Promise<unknown>]>([
+  ['is free', async () => undefined],
+  ['has another owner', (client) => lock(client, 'cart', bob)],
+  ['has a plain holder', (client) => lock(client, 'cart')],
+  ['was taken anew by its owner', (client) => lock(client, 'cart', ada)],
+  ['was taken anew by its owner in a list', (client) => lock(client, ['cart', 'stock'], ada)],
+])('writes nothing for the token of an ended grant if the name %s', async (_, meanwhile) => {
+  await using it = await fleet();
+  const { c, one, two, three } = it;
+  const options = { ...ada, token: (await c.run(lock(one, 'cart', ada))).token };
+  await c.advance(125_000);
+  await c.run(meanwhile(three));
+  const state = () => c.run(Promise.all([two.list(prefix('')), two.lease.list()]));
+  const before = await state();
+  const lost = { code: 'lock-lost', outcome: 'not-applied', message: expect.stringContaining('the owner ada does not hold lock cart') };
+  for (const timeoutMs of [undefined, 0, 1_000])
+    await expect(c.run(lock(two, 'cart', { ...options, timeoutMs }))).rejects.toMatchObject(lost);
+  expect(await c.run(tryLock(two, 'cart', options))).toBeUndefined();
+  expect(await c.run(unlock(two, 'cart', options))).toBe(false);
+  expect(await state()).toEqual(before);
+});
+
+test('is not extended with its token once one key of its list is deleted', async () => {
+  await using it = await fleet();
+  const { c, one, keys } = it;
+  const { token } = await c.run(lock(one, ['a', 'b'], ada));
+  await c.run(one.delete(prefix('a/')));
+  await expect(c.run(lock(one, ['a', 'b'], { ...ada, token }))).rejects.toMatchObject({ code: 'lock-lost' });
+  expect(await keys()).toEqual([]);
+});
+
+test.each([120, 60])('is not brought back by a heartbeat of %i s that races with its unlock', async (ttlSeconds) => {
+  await using it = await fleet();
+  const { c, one, two, keys } = it;
+  for (let delayMs = 0; delayMs < 20; delayMs++) {
+    const options = { owner: 'ada', ttlSeconds, token: (await c.run(lock(one, 'cart', ada))).token };
+    const heartbeat = tryLock(one, 'cart', options);
+    await c.advance(delayMs);
+    const [wasHeld] = await c.run(Promise.all([unlock(two, 'cart', options), heartbeat]));
+    expect(wasHeld).toBe(true);
+    expect(await keys()).toEqual([]);
+  }
+});
+
+test('is unlocked with the options of its lock, but not with a misspelt one', async () => {
+  await using it = await fleet();
+  const { c, one, two } = it;
+  const options = { ...ada, timeoutMs: 0, signal: new AbortController().signal };
+  await c.run(lock(one, 'cart', options));
+  await expect(c.run(unlock(two, 'cart', { ...options, tokn: 1n } as never))).rejects.toThrow('did you mean "token"');
+  expect(await c.run(unlock(two, 'cart', options))).toBe(true);
+});
+
+test.each([null, '', 'abc', 0n, 1.5, false, {}])('refuses the token %s, rather than act on any grant', async (token) => {
+  for (const call of [lock, tryLock, unlock])
+    await expect(Reflect.apply(call, undefined, [undefined, 'a', { ...ada, token, fixed: true }])).rejects.toThrow('token must be');
+});
+
 test.each([[['a']], [['a', 'c']], [['a', 'b', 'c']]])('refuses the list %j, which overlaps what the owner holds', async (names) => {
   await using it = await fleet();
   const { c, one, two, keys } = it;
@@ -168,6 +239,8 @@ test('needs no store with fixed', async () => {
   expect(await lock(undefined, 'a', { ...ada, fixed: true })).toMatchObject({ owner: 'ada', token: 1n });
   expect(await tryLock(undefined, 'a', { ...ada, fixed: 'taken' })).toBeUndefined();
   expect(await unlock(undefined, 'a', { owner: 'ada', fixed: true })).toBe(true);
+  expect(await lock(undefined, 'a', { ...ada, token: 7n, fixed: true })).toMatchObject({ token: 7n });
+  await expect(lock(undefined, 'a', { ...ada, token: 7n, fixed: 'taken' })).rejects.toMatchObject({ code: 'lock-lost' });
 });
 
 test('a call goes on when its owner unlocks at any moment of it', async () => {

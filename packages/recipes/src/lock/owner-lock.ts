@@ -1,9 +1,10 @@
 import { type Comparison, isConclaveError, type RequestOptions } from '@conclave/sdk';
 import { retry, withCaller, within } from '@conclave/sdk/internal';
+import { toRevision } from '../core/arguments.ts';
 import { writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument, wrapWithOutcome } from '../core/errors.ts';
 import { toGuard } from '../core/guard.ts';
-import { callTimeoutMs, OptionTable, requestOf, required, rule, shared } from '../core/options.ts';
+import { aRevision, callTimeoutMs, OptionTable, type Rule, requestOf, required, rule, shared } from '../core/options.ts';
 import type { Acquired } from '../waitlist/acquisition.ts';
 import type { GivenTarget } from '../waitlist/contend.ts';
 import { type ContendOptions, type FixedTurnOptions, tryRules } from '../waitlist/contend-options.ts';
@@ -16,9 +17,16 @@ export interface OwnerLockOptions extends Pick<ContendOptions, 'signal' | 'timeo
   readonly owner: string;
   /** Time for which the lock lasts at least, in whole seconds, from 1 to 9,000,000,000. A later call of the owner replaces it. */
   readonly ttlSeconds: number;
+  /**
+   * Token that an earlier call has returned, or its digits. The call then only extends or unlocks that grant, and never takes the lock
+   * anew. Default: any grant of the owner.
+   */
+  readonly token?: bigint | number | string | undefined;
 }
 
-export interface UnlockOptions extends Pick<OwnerLockOptions, 'owner' | 'signal'> {
+export interface UnlockOptions extends Pick<OwnerLockOptions, 'owner' | 'token' | 'signal'> {
+  /** Has no effect. It lets you pass the options of `lock`. */
+  readonly ttlSeconds?: number | undefined;
   /** Longest time for which the call tries to reach the store, in milliseconds. Default: 30,000. */
   readonly timeoutMs?: number | undefined;
   /** For tests: the store is not used, and the client may be `undefined`. The result is false only with `taken`. Default: false. */
@@ -44,6 +52,9 @@ export interface OwnerLock {
   readonly guard: Comparison;
 }
 
+/** Options after their table has converted the token. */
+type Checked<Options> = Options & { readonly token?: bigint | undefined };
+
 const ownerCharactersMax = 1_000;
 /** Longest time for which an unlock waits for the end of the lease, after the lock is free. */
 const revokeMsMax = 1_000;
@@ -54,18 +65,20 @@ const owner = required(
     (value) => typeof value === 'string' && value !== '' && value.length <= ownerCharactersMax,
   ),
 );
-const unlockRules = { owner, signal, fixed: tryRules.fixed };
-const tables = {
-  lock: new OptionTable<OwnerLockOptions>('lock with an owner', { ...unlockRules, ttlSeconds: required(ttlSeconds), timeoutMs }),
-  tryLock: new OptionTable<Omit<OwnerLockOptions, 'timeoutMs'>>('tryLock with an owner', {
-    ...unlockRules,
-    ttlSeconds: required(ttlSeconds),
-  }),
+const token: Rule = {
+  ...aRevision,
+  expected: 'the token of an earlier call',
+  convert: (value) => toRevision(value as bigint, 'token'),
 };
-const unlockOptions = new OptionTable<UnlockOptions>('unlock', { ...unlockRules, timeoutMs });
+const tryLockRules = { owner, token, signal, fixed: tryRules.fixed, ttlSeconds: required(ttlSeconds) };
+const tables = {
+  lock: new OptionTable<OwnerLockOptions>('lock with an owner', { ...tryLockRules, timeoutMs }),
+  tryLock: new OptionTable<Omit<OwnerLockOptions, 'timeoutMs'>>('tryLock with an owner', tryLockRules),
+};
+const unlockOptions = new OptionTable<UnlockOptions>('unlock', { ...tryLockRules, ttlSeconds, timeoutMs });
 
 /** Returns the checked options if the arguments name an owner. An owner of `undefined` counts, because nothing would unlock its lock. */
-export function ownerOptionsIn(functionName: 'lock' | 'tryLock', given: readonly unknown[]): OwnerLockOptions | undefined {
+export function ownerOptionsIn(functionName: 'lock' | 'tryLock', given: readonly unknown[]): Checked<OwnerLockOptions> | undefined {
   const options = given.find((one) => typeof one === 'object' && one !== null && 'owner' in one) as
     | (OwnerLockOptions & ContendOptions)
     | undefined;
@@ -74,7 +87,7 @@ export function ownerOptionsIn(functionName: 'lock' | 'tryLock', given: readonly
     throw invalidArgument('a lock with an owner outlives its call, so it takes no body: await the call, and end the lock with unlock');
   if (options.session || options.lease)
     throw invalidArgument('owner cannot be combined with session or lease, because the lock would end with its process: leave one out');
-  return tables[functionName].check(options);
+  return tables[functionName].check(options) as Checked<OwnerLockOptions>;
 }
 
 export function ownerLockOf({ waiter }: Acquired, options: OwnerLockOptions): OwnerLock {
@@ -84,9 +97,9 @@ export function ownerLockOf({ waiter }: Acquired, options: OwnerLockOptions): Ow
 }
 
 export async function unlockTarget(given: GivenTarget, options: UnlockOptions): Promise<boolean> {
-  const checked = unlockOptions.check(options);
+  const checked = unlockOptions.check(options) as Checked<UnlockOptions>;
   if (checked.fixed) return checked.fixed === true;
-  const claim = new OwnerClaim(checkTarget(given as Target), checked.owner);
+  const claim = new OwnerClaim(checkTarget(given as Target), checked.owner, checked.token);
   try {
     return await writtenBeforeDrained(claim.client, `the unlock of ${claim.name}`, release(claim, checked));
   } catch (error) {

@@ -12,6 +12,7 @@ import { electionKind } from './kind.ts';
 import { refuseNested } from './nesting.ts';
 import { enterOwned } from './owned-lease.ts';
 import { OwnerCall } from './owner-call.ts';
+import { OwnerClaim } from './owner-entry.ts';
 import { Scope } from './scope.ts';
 import { enterShared, leaseOf } from './shared-lease.ts';
 import { checkTarget, type Target, timeoutError } from './target.ts';
@@ -21,7 +22,7 @@ import { type Waiter, waiterOf } from './waiter.ts';
 export type GivenTarget = Omit<Target, 'client'> & { readonly client: Namespace | undefined };
 
 /** Options that the table of the recipe has checked. */
-type Options = ContendOptions & FixedTurnOptions & { readonly owner?: string };
+type Options = ContendOptions & FixedTurnOptions & { readonly owner?: string; readonly token?: bigint | undefined };
 
 /**
  * Queues under `<name>/` and waits until no older contender is left. Each contender has one key, which is named after its lease
@@ -30,14 +31,17 @@ type Options = ContendOptions & FixedTurnOptions & { readonly owner?: string };
  */
 export async function contend(given: GivenTarget, value: Value | undefined, options: Options): Promise<Acquired> {
   const { client, kind, name, queues } = given;
+  const { owner, token } = options;
   if (kind.excludesItself) refuseNested(client, queues ?? [toName(name, kind.subject)]);
   const mayWait = options.timeoutMs !== 0;
   const acquired = await inScope(given, options, mayWait ? options.timeoutMs : callTimeoutMs, (target, scope) => {
     const acquisition = new Acquisition(target, value, scope, mayWait);
-    return mayWait ? enter(acquisition, options) : takeIfFree(acquisition, target, options);
+    return mayWait || token !== undefined ? enter(acquisition, options) : takeIfFree(acquisition, target, options);
   });
-  if (acquired === undefined) throw recipeError(kind.timeout, `could not get ${kind.noun} ${name}: it is fixed as taken`);
-  return acquired;
+  if (acquired !== undefined) return acquired;
+  if (token === undefined) throw recipeError(kind.timeout, `could not get ${kind.noun} ${name}: it is fixed as taken`);
+  const advice = 'others may have had it since, so stop the work, or begin again without the token';
+  throw recipeError(kind.lost, `the owner ${owner} does not hold ${kind.noun} ${name} with the token ${token}: ${advice}`);
 }
 
 /** Acquires only if that needs no wait for other contenders. Otherwise resolves with undefined. */
@@ -56,8 +60,8 @@ export async function fixedWaiter({ kind, name, queues }: GivenTarget, token: bi
 }
 
 /** Chooses the kind of lease. Resolves with undefined if the call may not wait and the name is taken. */
-async function enter(call: Acquisition, { session, lease, ttlSeconds, owner }: Options): Promise<Acquired | undefined> {
-  if (owner !== undefined) return await new OwnerCall(call, owner, ttlSeconds as number).run();
+async function enter(call: Acquisition, { session, lease, ttlSeconds, owner, token }: Options): Promise<Acquired | undefined> {
+  if (owner !== undefined) return await new OwnerCall(call, new OwnerClaim(call.target, owner, token), ttlSeconds as number).run();
   if (session && (lease || ttlSeconds !== undefined)) throw invalidArgument('session cannot be combined with lease or ttlSeconds');
   if (lease !== undefined && ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
   // A call that may not wait does not wait for the lease of a session either.
@@ -78,12 +82,12 @@ async function takeIfFree(acquisition: Acquisition, target: Target, options: Opt
 /** Calls `acquire` in a scope and a span, and reports the wait to the metrics. With the option `fixed`, skips all of that. */
 async function inScope(
   given: GivenTarget,
-  { fixed, signal, lease, session }: Options,
+  { fixed, signal, lease, session, token }: Options,
   timeoutMs: number | undefined,
   acquire: (target: Target, scope: Scope) => Promise<Acquired | undefined>,
 ): Promise<Acquired | undefined> {
   if (fixed) {
-    const waiter = await fixedWaiter(given, 1n);
+    const waiter = await fixedWaiter(given, token ?? 1n);
     return fixed === 'taken' ? undefined : { waiter, revision: undefined };
   }
   const target = checkTarget(given as Target);

@@ -8,7 +8,7 @@ import { ttlSecondsDefault } from './contend-options.ts';
 import { enqueue } from './entry.ts';
 import { refuseStray } from './holder.ts';
 import { grant, releaseOwned } from './owned-lease.ts';
-import { type Heads, OwnerClaim, type OwnerEntry, stillThere, unchanged } from './owner-entry.ts';
+import { type Heads, type OwnerClaim, type OwnerEntry, stillThere, unchanged } from './owner-entry.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
 import { oldestFirst, type TurnRule, type Wake } from './turn.ts';
 import { waitForTurn } from './wait-for-turn.ts';
@@ -27,18 +27,19 @@ export class OwnerCall {
   /** Set while a request of this call may have given the owner the lock, or extended it. */
   #mayHold = false;
 
-  constructor(call: Acquisition, owner: string, ttlSeconds: number) {
+  constructor(call: Acquisition, claim: OwnerClaim, ttlSeconds: number) {
     this.#call = call;
-    this.#claim = new OwnerClaim(call.target, owner);
+    this.#claim = claim;
     this.#ttlSeconds = ttlSeconds;
   }
 
-  /** Resolves with undefined if the call may not wait and the name is taken. */
+  /** Resolves with undefined if the call may not wait and the name is taken, or if the grant of its token has ended. */
   async run(): Promise<Acquired | undefined> {
     try {
       for (;;) {
         const found = await this.#holdIfTurn();
         if ('waiter' in found) return found;
+        if (this.#claim.token !== undefined) return undefined;
         if (!this.#call.mayWait && found.some((head) => head !== undefined)) {
           const queues = found.map((head) => (head === undefined ? [] : [head]));
           refuseStray(this.#call.target, queues);

@@ -33,14 +33,17 @@ export class OwnerClaim {
   readonly name: string;
   readonly queues: readonly string[];
   readonly owner: string;
+  /** If set, only the held keys with this token count as the owner's entry. */
+  readonly token: bigint | undefined;
   /** Digest of the list of names. The list itself would make the keys of 64 names too large for one request. */
   readonly #names: string;
 
-  constructor({ client, name, queues = [name] }: Omit<Target, 'kind'>, owner: string) {
+  constructor({ client, name, queues = [name] }: Omit<Target, 'kind'>, owner: string, token: bigint | undefined) {
     this.client = client;
     this.name = name;
     this.queues = queues;
     this.owner = owner;
+    this.token = token;
     const names = queues.map((queue) => fullName(client, queue)).sort();
     this.#names = hash('sha256', JSON.stringify(names), 'base64url').slice(0, 16);
   }
@@ -70,7 +73,10 @@ export class OwnerClaim {
    * @throws ConclaveError `conflict` if it holds one of the names as part of another list
    */
   entryIn(heads: Heads): OwnerEntry | undefined {
-    const own = heads.filter((head) => this.isOwn(head)).map((kv) => ({ kv, ...(ownershipIn(kv.value) as Ownership) }));
+    const own = heads
+      .filter((head) => this.isOwn(head))
+      .map((kv) => ({ kv, ...(ownershipIn(kv.value) as Ownership) }))
+      .filter(({ kv, isHeld }) => this.token === undefined || (isHeld && kv.createRevision === this.token));
     const other = own.find(({ isHeld, names }) => isHeld && names !== this.#names);
     if (other !== undefined) throw this.#overlapError(other.kv);
     const first = own.find(({ isHeld }) => isHeld) ?? own[0];
