@@ -38,6 +38,38 @@ class User {
   }
 }
 
+class Money {
+  readonly #cents = 1_600;
+  format(): string {
+    return `${this.#cents / 100}`;
+  }
+}
+
+class Euros extends Money {
+  readonly print = (): string => `${this.format()} EUR`;
+}
+
+class Price extends Money {
+  toJSON(): string {
+    return this.format();
+  }
+}
+
+// Compilers for older targets keep private fields in a WeakMap.
+const weights = new WeakMap<object, number>();
+class Weight {
+  get grams(): number | undefined {
+    return weights.get(this);
+  }
+}
+
+class Filter {
+  declare color?: string;
+  colorOrDefault(): string {
+    return this.color ?? '#fff';
+  }
+}
+
 describe.each(stores)('%s', (_, store) => {
   test('refuses a value that would be lost whole', async () => {
     for (const value of [new Set([1]), new Error('why'), Promise.resolve(1), new ArrayBuffer(1)])
@@ -49,6 +81,15 @@ describe.each(stores)('%s', (_, store) => {
     await expect(stored(store, { price: of(1) })).rejects.toThrow('at price, an Observable');
     await expect(stored(store, { amount: Number.NaN })).rejects.toThrow('at amount, NaN');
     await expect(stored(store, { cart: { toJSON: () => ({ lines: new Set() }) } })).rejects.toThrow('at cart.lines, a Set');
+  });
+
+  test('refuses an instance with only private fields', async () => {
+    for (const price of [new Money(), new Euros(), new Weight()])
+      await expect(stored(store, { prices: [price] })).rejects.toThrow('at prices[0], an instance with only private fields');
+  });
+
+  test('accepts an empty instance, and private fields beside public ones or toJSON', async () => {
+    await stored(store, { filter: new Filter(), price: new Price(), paid: Object.assign(new Money(), { id: 7 }) });
   });
 
   test('accepts dates, toJSON, instances and undefined fields', async () => {

@@ -51,12 +51,22 @@ function lossIn(given: unknown, isConverted = false): Loss | undefined {
   const isBuiltIn = isError(given) || types.isMap(given) || types.isSet(given) || types.isPromise(given) || ArrayBuffer.isView(given);
   if (isBuiltIn || (tag !== 'Object' && names.length === 0)) return lost(`${/^[AEIO]/.test(tag) ? 'an' : 'a'} ${tag}`);
   const isInstance = Object.getPrototypeOf(Object.getPrototypeOf(given) ?? Object.prototype) !== null;
+  if (isInstance && names.every((name) => typeof fields[name] === 'function') && hasPrivateState(given))
+    return lost('an instance with only private fields');
   for (const name of names) {
     // A function in an instance is one of its methods. A `toJSON` may have copied those, or itself, into its result.
     const loss = (isInstance || isConverted) && typeof fields[name] === 'function' ? undefined : lossIn(fields[name]);
     if (loss !== undefined) return { ...loss, path: `.${name}${loss.path}` };
   }
   return undefined;
+}
+
+/** Returns whether a class of the instance has a getter or a private name. Only its source shows the latter. */
+function hasPrivateState(instance: object): boolean {
+  const prototype = Object.getPrototypeOf(instance);
+  if (Object.getPrototypeOf(prototype) === null) return false;
+  const hasGetter = Object.values(Object.getOwnPropertyDescriptors(prototype)).some(({ get }) => get !== undefined);
+  return hasGetter || /[\s.;{]#[\p{ID_Start}_$]/u.test(String(prototype.constructor)) || hasPrivateState(prototype);
 }
 
 function lost(kind: string): Loss {
