@@ -22,7 +22,7 @@ export type { HttpHandler, HttpRequest, HttpResponse } from './calls/http-exchan
 export { type Loopback, type LoopbackOptions, type LoopbackServer, loopback } from './calls/loopback.ts';
 export { type MessageCodec, StatusError, type UnaryHandler, unaryRoute } from './calls/service.ts';
 export { describeError } from './messages/describe-error.ts';
-export { handedOut, KnownOptions } from './messages/known-options.ts';
+export { handedOut, isHandedOut, KnownOptions } from './messages/known-options.ts';
 export { metricHeader, metricSample } from './messages/metric-text.ts';
 export { nearest } from './messages/nearest.ts';
 export { FailureStreak, Overdue, toleratedMs } from './messages/overdue.ts';

@@ -6,7 +6,7 @@ import {
   RangeRequest_SortOrder as SortOrder,
   RangeRequest_SortTarget as SortTarget,
 } from '@conclave/protocol';
-import { typeOf } from '@conclave/wire';
+import { isHandedOut, typeOf } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { KnownOptions } from '../known-options.ts';
@@ -242,10 +242,15 @@ export function hasLease({ lease, ignoreLease }: PutOptions): boolean {
   return (lease ?? undefined) !== undefined || ignoreLease === true;
 }
 
-/** Throws if a write within a transaction has the option `once`, which would have no effect there. */
-export function refuseOnce(options: object | undefined): void {
-  if ((options as WriteOptions | undefined)?.once)
-    throw invalidArgument('once applies to a whole transaction: write txn().once(id), or stm(body, { once: true })');
+/** Throws if an operation within a transaction has an option of a whole call, which would have no effect there. */
+export function refuseCallOptions(options: object | undefined): void {
+  if (options === undefined || options === null) return;
+  // A session counts as its lease, which the put checks itself.
+  if (isHandedOut(Object(options)) && (options as PutOptions).lease !== undefined) return;
+  const { once, signal, deadlineMs } = options as WriteOptions;
+  if (once) throw invalidArgument('once applies to a whole transaction: write txn().once(id), or stm(body, { once: true })');
+  if (signal || typeof deadlineMs === 'number')
+    throw invalidArgument(`${signal ? 'signal' : 'deadlineMs'} applies to a whole transaction: pass it to commit, or to stm`);
 }
 
 export function toGetRequest(prefix: KeyPrefix, key: Key, options: GetOptions | undefined): Init<RangeRequest> {

@@ -12,7 +12,7 @@ import type { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
-import { type PutOptions, refuseOnce, toPutRequest } from './operation.ts';
+import { type PutOptions, refuseCallOptions, toPutRequest } from './operation.ts';
 import { readRange } from './read-range.ts';
 import { sendTxn } from './send-txn.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
@@ -99,7 +99,7 @@ export class StmAttempt implements StmTransaction {
 
   put(key: Key, value: Value, options?: Pick<PutOptions, 'lease' | 'ignoreLease'>): void {
     const wireKey = this.#key(key);
-    refuseOnce(options);
+    refuseCallOptions(options);
     const given = toPutRequest(this.#prefix, key, value, options);
     // Only the last write of a key is sent, so it must carry the lease that an earlier one of this body has chosen.
     const earlier = given.ignoreLease === true ? this.#writes.get(nameOf(wireKey))?.operation.requestPut : undefined;
@@ -107,8 +107,9 @@ export class StmAttempt implements StmTransaction {
     this.#writes.set(nameOf(wireKey), { key: wireKey, value: requestPut.value, operation: { requestPut } });
   }
 
-  delete(key: Key): void {
+  delete(key: Key, options?: object): void {
     const wireKey = this.#key(key);
+    refuseCallOptions(options);
     this.#writes.set(nameOf(wireKey), { key: wireKey, value: undefined, operation: { requestDeleteRange: { key: wireKey } } });
   }
 

@@ -9,7 +9,7 @@ import { noteNamedLeases } from '../lease/named-leases.ts';
 import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { OnceMarker } from './once-marker.ts';
-import { refuseOnce, toDeleteRequest, toGetRequest, toListRequest, toPutRequest } from './operation.ts';
+import { refuseCallOptions, toDeleteRequest, toGetRequest, toListRequest, toPutRequest } from './operation.ts';
 import { headerOf } from './result.ts';
 import { assertTtl, copyOf, type Key, toBytes } from './text.ts';
 import { type AnyTxnResult, type Operation, type TxnOperation, type TxnResult, toTxnResult } from './txn-result.ts';
@@ -288,16 +288,15 @@ function toTxnRequest(prefix: KeyPrefix, { comparisons, success, failure }: AnyT
 }
 
 function toRequestOp(prefix: KeyPrefix, operation: Operation): Init<RequestOp> {
+  refuseCallOptions((operation as { readonly options?: object } | undefined)?.options);
   switch (operation?.kind) {
     case 'put':
-      refuseOnce(operation.options);
       return { requestPut: toPutRequest(prefix, operation.key, operation.value, operation.options) };
     case 'get':
       return { requestRange: toGetRequest(prefix, operation.key, operation.options) };
     case 'list':
       return { requestRange: toListRequest(prefix, operation.target, operation.options) };
     case 'delete':
-      refuseOnce(operation.options);
       return { requestDeleteRange: toDeleteRequest(prefix, operation.target, operation.options) };
     case 'txn':
       return { requestTxn: toTxnRequest(prefix, operation) };

@@ -17,6 +17,11 @@ export function handedOut<Subject extends { readonly signal: AbortSignal }>(subj
   return Object.defineProperty(subject, handedOutMark, { value: true });
 }
 
+/** Returns whether {@link handedOut} has marked an object. @hidden */
+export function isHandedOut(subject: object): boolean {
+  return Reflect.get(subject, handedOutMark) === true;
+}
+
 /**
  * The known options of a function. Refuses misspelt ones, which JavaScript ignores, as do types that were widened.
  *
@@ -51,7 +56,7 @@ export class KnownOptions<Options extends object> {
       isEmpty = false;
       if (this.#accepted.has(name)) continue;
       // Its other fields only look like options, as the `id` of a queue's item does.
-      if (Reflect.get(options, handedOutMark) === true) return this.check({ signal: Reflect.get(options, 'signal') } as Given);
+      if (isHandedOut(options)) return this.check({ signal: Reflect.get(options, 'signal') } as Given);
       if (Reflect.get(options, name) === undefined) continue;
       unknown ??= [];
       unknown.push(name);
