@@ -7,6 +7,7 @@ import type { ConnectObserver } from './connect-observer.ts';
 import type { Engine } from './connection/engine.ts';
 import { pendingTimers } from './counted-timers.ts';
 import { invalidArgument } from './errors/conclave-error.ts';
+import { fromCallEnd } from './errors/from-call-end.ts';
 import { requestOptions } from './known-options.ts';
 import { type KeyPrefix, type KeyRange, prefix } from './kv/key-range.ts';
 import { concatBytes, isBytes } from './kv/text.ts';
@@ -107,6 +108,8 @@ export interface ClientContext {
    * ready.
    */
   readonly connectMs: number | undefined;
+  /** Returns the latest error that the client has retried, unless it is older than `since` on the monotonic clock. */
+  readonly failureSince: (since: number) => Error | undefined;
   /** Lets watches resume together with the renewals after an outage, until the returned function is called. */
   readonly watchLock: () => () => void;
   /** Number of timers with which all clients keep this process alive. */
@@ -169,6 +172,8 @@ export function contextOf(
     get pendingTimers() {
       return pendingTimers();
     },
+    failureSince: (since) =>
+      engine.lastFailure && engine.lastFailure.at >= since ? fromCallEnd(engine.lastFailure.end, false) : undefined,
     watchLock: () => engine.balancer.reconnect.watchLock(),
     prefix: namespace.bytes,
     deadlineMs: engine.deadlineMs,

@@ -1,4 +1,4 @@
-import { isConclaveError, type Namespace, type Value } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type Namespace, type Value } from '@conclave/sdk';
 import { withCaller } from '@conclave/sdk/internal';
 import { toName } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
@@ -96,7 +96,7 @@ async function inScope(
   const scope = new Scope(target, signal, timeoutMs);
   scope.endBeforeClient();
   const { client, kind, name } = target;
-  const startedAt = client.runtime.monotonic();
+  const { startedAt } = scope;
   const endWait = given.hasBody === true ? scope.holdDrain() : undefined;
   let code = 'error';
   try {
@@ -106,10 +106,18 @@ async function inScope(
   } catch (error) {
     if (isConclaveError(error)) code = error.code;
     // The stack of such an error usually starts in a timer or a connection, so the caller is added.
-    throw withCaller(error);
+    throw withCaller(isConclaveError(error, kind.timeout) ? withLastFailure(error, client, startedAt) : error);
   } finally {
     scope.close();
     if (code !== 'ok') endWait?.();
     if (kind !== electionKind) client.context.metrics?.lockWaited?.(name, code, (client.runtime.monotonic() - startedAt) / 1_000);
   }
+}
+
+/** Adds the store's last error to a timeout that cannot name a holder. */
+function withLastFailure(timeout: ConclaveError, client: Namespace, since: number): ConclaveError {
+  const { code, message, outcome, details } = timeout;
+  const cause = client.context.failureSince(since);
+  if (cause === undefined || details?.['holder'] !== undefined) return timeout;
+  return new ConclaveError({ code, outcome, details, cause, message: `${message}; the last error was: ${cause.message}` });
 }

@@ -1,5 +1,6 @@
 import { campaign, lock } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
+import { scriptedClient } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { notedCluster } from '../../test/noted-cluster.ts';
 
@@ -58,4 +59,32 @@ test("a release in an outage leaves a caller's lease alone", async () => {
   await store.run(released);
   await store.advance(3_000);
   expect(await keys()).toEqual(['other']);
+});
+
+const waits: [string, (client: Client, timeoutMs: number) => Promise<unknown>][] = [
+  ['a lock', (client, timeoutMs) => lock(client, 'a', { timeoutMs })],
+  ["an owner's lock", (client, timeoutMs) => lock(client, 'a', { ...options, owner: 'ada', timeoutMs })],
+  ['a campaign', (client, timeoutMs) => campaign(client, 'a', { timeoutMs })],
+];
+const learnerError = 'etcdserver: rpc not supported for learner';
+
+test.each(waits.flatMap(([name, wait]) => [1_000, 12_000].map((timeoutMs) => [name, timeoutMs, wait] as const)))(
+  '%s that times out after %i ms on a learner names its error',
+  async (_, timeoutMs, wait) => {
+    const { client, script, runtime } = await scriptedClient();
+    script.onCall = (call) => call.end(9, { message: learnerError });
+    await expect(runtime.run(wait(client, timeoutMs))).rejects.toMatchObject({
+      message: expect.stringContaining(`within ${timeoutMs} ms; the last error was: ${learnerError}`),
+      cause: { code: 'not-supported-for-learner' },
+    });
+  },
+);
+
+test('a lock that times out on a silent store names no error of an earlier call', async () => {
+  const { client, script, runtime } = await scriptedClient();
+  script.onCall = (call) => call.end(9, { message: learnerError });
+  await expect(runtime.run(client.get('a'))).rejects.toThrow(learnerError);
+  script.onCall = () => {};
+  await runtime.advance(1);
+  await expect(runtime.run(lock(client, 'a', { timeoutMs: 1_000 }))).rejects.toThrow(/no server has answered in that time$/);
 });

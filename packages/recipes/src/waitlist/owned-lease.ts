@@ -50,7 +50,7 @@ export async function grant({ target: { client, kind }, scope, mayWait }: Acquis
   } catch (error) {
     // The scope may have ended just after the answer. If this fails, the lease expires.
     granted?.then((lease) => lease.revoke()).catch(() => undefined);
-    if (!isConclaveError(error, kind.timeout)) throw error;
+    if (!isConclaveError(error, kind.timeout) || client.context.failureSince(scope.startedAt) !== undefined) throw error;
     const { code, message, outcome, details } = error;
     throw new ConclaveError({ code, outcome, details, message: `${message}: no server has answered in that time` });
   }

@@ -9,6 +9,8 @@ import { type Target, timeoutError } from './target.ts';
  * Waits within the scope then fail with the reason for its end. Only one wait runs at a time.
  */
 export class Scope {
+  /** Start of the attempt, on the monotonic clock. */
+  readonly startedAt: number;
   readonly #target: Target;
   readonly #hasTimeout: boolean;
   readonly #undo: (() => void)[] = [];
@@ -19,6 +21,7 @@ export class Scope {
 
   constructor(target: Target, signal?: AbortSignal, timeoutMs?: number) {
     const { client, kind, name } = target;
+    this.startedAt = client.runtime.monotonic();
     this.#target = target;
     this.#hasTimeout = Number.isFinite(timeoutMs);
     if (signal !== undefined) {

@@ -91,6 +91,8 @@ export interface CallHost {
   readonly writeHedging: WriteHedging;
   /** Undefined without the option `metrics`. */
   readonly meter: Meter | undefined;
+  /** Latest answer after which a call could be retried, and its time on the monotonic clock. */
+  lastFailure: { readonly end: CallEnd; readonly at: number } | undefined;
   /** Returns the deadline of a call that starts now, on the monotonic clock. */
   deadlineOf(deadlineMs: number | undefined): number;
   closedError(outcome?: Outcome): ConclaveError;

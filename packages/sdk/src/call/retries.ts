@@ -2,7 +2,7 @@ import { StatusCode } from '@conclave/protocol';
 import type { CallEnd } from '@conclave/wire';
 import type { Endpoint } from '../connection/endpoint.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
-import { fromCallEnd, isTransient, outcomeOf, refusesToken } from '../errors/from-call-end.ts';
+import { fromCallEnd, isAnswer, isTransient, outcomeOf, refusesToken } from '../errors/from-call-end.ts';
 import { withPermissionsOfCall } from '../errors/with-permissions.ts';
 import { refusalsMax, type Token } from '../login/token.ts';
 import { Backoff } from '../timing/backoff.ts';
@@ -45,6 +45,7 @@ export class Retries {
       if (this.#rejectedTokens++ === 0) return { pauseMs: 0, avoid: undefined };
     } else if (!mayRepeat(this.#request, end)) return withPermissionsOfCall(error(), { path, request: bytes, caller: host.caller });
     this.#request.failure = end;
+    if (isAnswer(end)) host.lastFailure = { end, at: host.runtime.monotonic() };
     this.#lasting.fail(end.message);
     const backoffMs = this.#nextPauseMs(end.notProcessed && host.balancer.hasOther(endpoint));
     const pauseMs = Math.max(backoffMs, procedure.onRetry?.(context, end) ?? 0);

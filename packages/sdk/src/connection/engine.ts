@@ -61,6 +61,7 @@ export class Engine implements CallHost {
   readonly hedgeBudget: HedgeBudget = new HedgeBudget();
   readonly writeHedging: WriteHedging = new WriteHedging(this);
   readonly meter: Meter | undefined;
+  lastFailure: CallHost['lastFailure'];
   /** False once a server has replied that it does not implement range streams. */
   hasRangeStreams = true;
   /** False once a server has given a watch another id than the client chose, as etcd's grpc-proxy does. Undefined at first. */
