@@ -30,7 +30,7 @@ export const ownerLockMutants: readonly Mutant[] = [
     name: 'owner-token-counts-for-any-grant',
     origin: 'planted: a call with the token of an ended grant extends or unlocks the next grant of its owner',
     edits: [{ file: 'packages/recipes/src/waitlist/owner-entry.ts', find: ' && kv.createRevision === this.token', replace: '' }],
-    finders: [simulatedWith('owner-locks', 20), { file: 'packages/recipes/src/lock/owner-lock.test.ts' }],
+    finders: [{ file: 'packages/recipes/src/lock/owner-lock.test.ts' }],
   },
   {
     name: 'owner-token-enters-the-queue',

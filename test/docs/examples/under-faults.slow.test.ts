@@ -384,7 +384,7 @@ pattern('a guarded write under a lock succeeds or rejects, and the lock becomes 
 pattern('a checkout pays only under its first reservation, and frees the order', async (page, fault) => {
   const given = { lock, put };
   page.arm();
-  const { error } = await page.run(guide('locks'), 'async function reserve', { given }).then(
+  const { error } = await page.run(guide('locks'), 'async function pay', { given }).then(
     () => ({ error: undefined }),
     (caught: unknown) => ({ error: caught }),
   );
