@@ -207,8 +207,8 @@ function replaceShared(rule: unknown, replace: (rule: unknown) => unknown): unkn
 export function randomContexts(isWild: boolean): fc.Arbitrary<FlagContext | undefined> {
   const odd = of(undefined, Number.NaN, -0, Number.POSITIVE_INFINITY, new Date(0), [], {}, ['a'], [[1]], Object.create(null));
   const value = mostly(scalar, odd);
-  // Only at the end of a path, because `missing` does not convert what it passes through.
-  const converted = mostly(value, of(42n, new Set(['a'])));
+  // Only at the end of a path, because `missing` does not convert what it passes through. An id keeps its bucket, which no text has.
+  const converted = isWild ? value : mostly(value, of(42n, new Set(['a'])));
   const inheriting = (own: object): object => Object.assign(Object.create({ inherited: 'a', x: 'b', targetingKey: 'heir' }), own);
   const sparse = (fields: Record<string, Any>): Any => {
     const absent = Symbol('absent');
