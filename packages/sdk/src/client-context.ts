@@ -91,7 +91,7 @@ export interface ClientContext {
    */
   readonly addWork: (name: string, stop: () => void, cancel?: () => void, hasTimeout?: boolean) => () => void;
   /** Adds a write that `client.drain()` waits for, until the returned function is called. */
-  readonly addWrite: (name: string) => () => void;
+  readonly addWrite: (name: string, key?: unknown) => () => void;
   /**
    * Whether the client has just returned from an outage, and holds back its watches until its leases are renewed. Reads that can wait
    * should do so too.
@@ -142,7 +142,7 @@ export function assertIdentity(identity: Identity | false | undefined): void {
 }
 
 export function contextOf(
-  { engine, work }: { readonly engine: Engine; readonly work: ShutdownHooks },
+  { engine, work, addWrite }: { readonly engine: Engine; readonly work: ShutdownHooks } & Pick<ClientContext, 'addWrite'>,
   { identity, observer }: ContextOptions,
   namespace: KeyPrefix,
 ): ClientContext {
@@ -180,7 +180,7 @@ export function contextOf(
     metrics: engine.meter?.metrics,
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
     addWork: (name, stop, cancel, hasTimeout) => work.add(stop, name, cancel, hasTimeout),
-    addWrite: (name) => work.addWrite(name),
+    addWrite,
     async readable(options) {
       readableOptions.check(options);
       const { username } = engine;

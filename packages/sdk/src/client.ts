@@ -85,6 +85,7 @@ export interface Core extends TxnSource {
 export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: ContextOptions): Core {
   const leases = new LeaseRegistry(engine);
   const markers = new MarkerLeases(engine, leases);
+  const work = new ShutdownHooks(engine);
   return {
     engine,
     endpoints,
@@ -95,7 +96,8 @@ export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: 
     commitOnce: (marker, ttlSeconds, options) => new OnceCommit({ engine, markers }, marker, ttlSeconds, options).run(),
     watches: new WatchHub(engine),
     views: new ViewHub(engine, feed),
-    work: new ShutdownHooks(engine),
+    work,
+    addWrite: (name, key) => work.addWrite(name, key),
   };
 }
 
@@ -105,6 +107,7 @@ class NamespaceView implements Namespace {
   readonly #prefix: KeyPrefix;
   readonly #kv: KvClient;
   #context: ClientContext | undefined;
+  #background: Namespace | undefined;
 
   /** @internal */
   constructor(core: Core, prefix: KeyPrefix, markerPrefix: KeyPrefix = prefix) {
@@ -123,9 +126,15 @@ class NamespaceView implements Namespace {
     return this.#context;
   }
 
+  get background(): Namespace {
+    this.#background ??= new NamespaceView({ ...this.#core, addWrite: () => () => undefined }, this.#prefix);
+    return this.#background;
+  }
+
   put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
     if (!hasTtl(options) || hasLease(options)) return this.#kv.put(key, value, options);
-    return putExpiring(this, { key, value, namespace: this.#prefix.bytes, leases: this.#core.expiryLeases }, options);
+    const write = putExpiring(this, { key, value, namespace: this.#prefix.bytes, leases: this.#core.expiryLeases }, options);
+    return write.finally(this.#core.addWrite('a put', key));
   }
 
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined> {
@@ -155,7 +164,7 @@ class NamespaceView implements Namespace {
   stm<Returned>(body: TypedBody<StmTransaction, Returned>, options?: StmOptions): Promise<BodyResult<Returned>>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T>;
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
-    return runStm(this.#core, this.#prefix, body, options);
+    return runStm(this.#core, this.#prefix, body, options).finally(this.#core.addWrite('a call of stm'));
   }
 
   watch(target: Target): Watch;
@@ -172,7 +181,7 @@ class NamespaceView implements Namespace {
   }
 
   async consume(target: Target, options: ConsumeOptions, body: ConsumeBody): Promise<void> {
-    await new Consumer(this.#core, this, this.#prefix, target, consumeOptions.check(options), body).run();
+    await new Consumer(this.#core, this.background, this.#prefix, target, consumeOptions.check(options), body).run();
   }
 
   feed<T>(open: (sink: FeedSink<T>) => FeedSource): Feed<T> {
@@ -180,7 +189,7 @@ class NamespaceView implements Namespace {
   }
 
   session(options?: SessionOptions): Promise<Session> {
-    return openSession(this.#core, this, this.#prefix, options);
+    return openSession(this.#core, this.background, this.#prefix, options);
   }
 
   space<Schema extends StandardSchemaV1>(prefix: Key, schema: Schema): Space<SchemaInput<Schema>, SchemaOutput<Schema>>;
@@ -269,7 +278,7 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
   /**
    * Lets the work of this client end before {@link Client.close}. Schedules and consumers start nothing more, `lead` and shards abort
    * their signals and hand over, and the call waits until no body of a job, a lock or a queue is running. A body must therefore not
-   * await it. It also waits for `add` of queues and counters, and `countDown` of latches.
+   * await it. It also waits for the writes that began before it, or before the last body has ended, even if nobody awaits them.
    * The client stays usable, so requests in progress can still take locks. Draining cannot be undone.
    *
    * A call that waits for a lock or permit with a body gets its turn first, within its own `timeoutMs` and that of the drain. Without

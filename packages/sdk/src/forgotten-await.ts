@@ -4,6 +4,7 @@ import { invalidArgument } from './errors/conclave-error.ts';
 /** All members of a client. Accessing one of them on the promise throws. */
 const members: { readonly [Name in keyof Client]: true } = {
   auth: true,
+  background: true,
   close: true,
   cluster: true,
   compact: true,

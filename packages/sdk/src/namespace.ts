@@ -45,6 +45,12 @@ export interface Namespace {
    * @hidden
    */
   readonly context: ClientContext;
+  /**
+   * The same keys, for the upkeep of a library. `client.drain()` does not wait for writes through it, so an outage does not hold that up.
+   *
+   * @hidden
+   */
+  readonly background: Namespace;
 
   /**
    * Writes one key. With `ttlSeconds`, it expires. Each write replaces the time of the key, and one without a TTL or a lease removes it.

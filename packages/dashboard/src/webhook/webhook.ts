@@ -237,7 +237,7 @@ class Poster {
     const text = JSON.stringify(this.#state);
     if (text === this.#saved) return true;
     try {
-      const { succeeded } = await this.#parts.store.txn().if(guard).then(put(stateKey, text)).commit({ deadlineMs: saveMs });
+      const { succeeded } = await this.#parts.store.background.txn().if(guard).then(put(stateKey, text)).commit({ deadlineMs: saveMs });
       if (succeeded) this.#saved = text;
       this.#streaks.position.reset();
       return succeeded;

@@ -178,7 +178,7 @@ export class Membership {
 
   /** Writes the own key. The condition makes a repeated or late request harmless. */
   async #write(hasArrived: boolean, limit: RequestOptions): Promise<void> {
-    const writing = this.#client
+    const writing = this.#client.background
       .txn()
       .if(key(this.#own).modRevision.equals(this.#revision))
       .then(this.#putOwn(hasArrived))
@@ -197,7 +197,7 @@ export class Membership {
   /** Deletes the keys that this participant had before a restart, so that it cannot count twice in a round. */
   async #replaceNamesakes(earlier: readonly Member[], limit: RequestOptions): Promise<void> {
     for (const { kv } of earlier.filter(({ participant }) => participant === this.#settings.participant))
-      await retry(this.#client, limit, (rest) => this.#client.delete(kv.key, rest));
+      await retry(this.#client, limit, (rest) => this.#client.background.delete(kv.key, rest));
   }
 
   /** Takes the arrival back. Resolves with false if it was let through first. */
@@ -206,7 +206,7 @@ export class Membership {
     const { signal } = this.#place;
     if (this.#passed >= arrival) return false;
     for (let passedAt = this.#passedAt; ;) {
-      const withdrawing = this.#client
+      const withdrawing = this.#client.background
         .txn()
         .if(key(this.#own).modRevision.equals(arrival), key(this.#keys.passed).modRevision.equals(passedAt))
         .then(this.#putOwn(false))
@@ -254,7 +254,7 @@ export class Membership {
   #open(seen: bigint): void {
     if (this.#isOpening) return;
     this.#isOpening = true;
-    const opening = this.#client
+    const opening = this.#client.background
       .txn()
       .if(key(prefix(this.#keys.all)).modRevision.lessThan(seen + 1n), key(this.#own).exists())
       .then(put(this.#keys.passed, `${this.#revision}`));
@@ -338,7 +338,7 @@ export class Membership {
     await this.#resilientView.close();
     try {
       await this.#lease.revoke();
-      await this.#client
+      await this.#client.background
         .txn()
         .if(key(prefix(this.#keys.members)).missing())
         .then(del(this.#keys.passed))

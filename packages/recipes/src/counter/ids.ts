@@ -178,7 +178,8 @@ class ReservedIds {
       return new Map([[target, `${last}`]]);
     };
     const onConflict = (conflicts: number): Promise<void> => afterConflict(this.#client.runtime, conflicts);
-    await compareAndSwap(etcdStore(this.#client), { subject: `the ids "${this.#name}"`, onConflict, targets: [target, mark], plan });
+    const store = etcdStore(this.#client.background);
+    await compareAndSwap(store, { subject: `the ids "${this.#name}"`, onConflict, targets: [target, mark], plan });
     if (range === undefined) {
       const message =
         `the ids "${this.#name}" went back, by a restore or a change of their key, and would repeat: ` +

@@ -32,9 +32,9 @@ export function nameCandidate(
   const ignore = (err: unknown): void => client.runtime.log.debug({ err, key: own }, 'the process of a candidate was not recorded');
   const value = JSON.stringify({ ...processOf(client) });
   // A late copy does no harm, because no other candidate gets this token.
-  const written = retry(client, { signal: lease.signal }, () => client.put(own, value, { lease }));
+  const written = retry(client, { signal: lease.signal }, () => client.background.put(own, value, { lease }));
   written.catch(ignore);
-  return () => void written.then(() => (lease.state === 'held' ? client.delete(own) : undefined)).catch(ignore);
+  return () => void written.then(() => (lease.state === 'held' ? client.background.delete(own) : undefined)).catch(ignore);
 }
 
 /** Returns the process of a candidate; null with `identity: false`, and undefined if the candidate has written no key for it. */

@@ -82,8 +82,8 @@ export async function writeReport({ client, project, declaration, signal, isRepe
   const mayBeShared = identity?.application === undefined || scriptName.test(application);
   for (let failures = 1; !signal.aborted; failures++) {
     try {
-      if (isRepeat) return void (await putIfAbsent(client, key, text, { signal }));
-      const { revision } = await client.put(key, text, { signal });
+      if (isRepeat) return void (await putIfAbsent(client.background, key, text, { signal }));
+      const { revision } = await client.background.put(key, text, { signal });
       if (!mayBeShared || !(await isReplaced(client, { key, text, revision }, signal))) return;
       const session = await client.session({ lazy: true });
       if (signal.aborted) return await session.close();

@@ -132,7 +132,7 @@ export class JobStore {
       );
     }
     if (writes.length === 0) return job.revision;
-    const { revision } = await client
+    const { revision } = await client.background
       .txn()
       .then(...writes)
       .commit(options);
@@ -206,7 +206,7 @@ export class JobStore {
   async claimFirst(job: StoredJob, options: RequestOptions): Promise<bigint | undefined> {
     const { client, keys } = this.#init;
     const claim = put(keys.first, `${this.#init.rank()}`);
-    const { succeeded, revision } = await client
+    const { succeeded, revision } = await client.background
       .txn()
       .if(unchanged(job, keys.first), key(keys.definition).exists())
       .then(claim)
@@ -217,7 +217,7 @@ export class JobStore {
   /** Leaves the job without a first process, unless the job was removed. */
   async vacateFirst(options: RequestOptions): Promise<void> {
     const { client, keys } = this.#init;
-    await client.txn().if(key(keys.definition).exists()).then(put(keys.first, '')).commit(options);
+    await client.background.txn().if(key(keys.definition).exists()).then(put(keys.first, '')).commit(options);
   }
 
   #lists(isFull: boolean, isLimited = this.limitedBy !== undefined): Operation[] {
@@ -254,7 +254,7 @@ export class JobStore {
     const { client } = this.#init;
     const writes = this.#definitionWrites(job);
     if (writes.length === 0) return undefined;
-    const { revision } = await client
+    const { revision } = await client.background
       .txn()
       .then(...writes)
       .commit(options);
@@ -282,7 +282,7 @@ export class JobStore {
         .if(...conditions)
         .then(...puts, ...others)
         .else(get(own), get(this.#keyOf(run)));
-      const result = await client.txn().if(guard).then(writing).commit(options);
+      const result = await client.background.txn().if(guard).then(writing).commit(options);
       if (!result.succeeded) throw recipeError('lock-lost', `lock ${keys.queue} was lost: nothing was written`);
       const [written] = result;
       if (written.succeeded) return { isWritten: true, revision: result.revision };

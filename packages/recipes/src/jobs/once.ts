@@ -159,7 +159,11 @@ async function runOnce(
 /** Takes a mark off its lease. Compares its revision, so that a run that an operator has just forgotten does not come back. */
 async function keepForGood(client: Namespace, name: string, { mark, ...request }: RequestOptions & { mark: KeyValue }): Promise<void> {
   try {
-    await client.txn().if(key(mark.key).modRevision.equals(mark.modRevision)).then(put(mark.key, mark.valueBytes)).commit(request);
+    await client.background
+      .txn()
+      .if(key(mark.key).modRevision.equals(mark.modRevision))
+      .then(put(mark.key, mark.valueBytes))
+      .commit(request);
   } catch (err) {
     const message = `the job "${name}" has run, but that could not be recorded for good: it runs again unless a later call succeeds before its mark expires`;
     client.runtime.log.warn({ code: 'CONCLAVE_JOB_BLOCKED', err, job: name }, message);

@@ -21,6 +21,6 @@ export async function retryWhileHeld<Result>(
 /** Writes as the holder of the lock. @throws ConclaveError `lock-lost` if the lock has another holder */
 export async function writeUnder(client: Namespace, held: Lock, operation: Operation): Promise<void> {
   const { guard } = held;
-  const { succeeded } = await retryWhileHeld(client, held, (options) => client.txn().if(guard).then(operation).commit(options));
+  const { succeeded } = await retryWhileHeld(client, held, (options) => client.background.txn().if(guard).then(operation).commit(options));
   if (!succeeded) throw recipeError('lock-lost', `lock ${held.name}, held as ${held.key}, was lost: nothing was written`);
 }

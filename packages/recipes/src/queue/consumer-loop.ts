@@ -321,7 +321,7 @@ class ConsumerLoop {
     const readsAhead = newClaims.length === batchMax && declared.holds > batchMax;
     const snapshotRead = this.#reader.prepare(readsAhead ? batchMax : declared.wants);
     const reads = [...newClaims.flatMap(({ claimKey, entry }) => [get(claimKey), get(valueKey(entry.id))]), ...snapshotRead.reads];
-    const request = this.#space
+    const request = this.#space.background
       .txn()
       .if(key(this.#ownKey).modRevision.equals(after))
       .then(...writes, ...reads)

@@ -109,7 +109,7 @@ export class Ledger {
       return afterConflict(client.runtime, conflicts);
     };
     const swap = { subject: `the rate limit "${this.#name}"`, targets: [target], plan, onConflict };
-    const revision = await compareAndSwap(etcdStore(client), swap, options);
+    const revision = await compareAndSwap(etcdStore(client.background), swap, options);
     if (revision === 0n) return;
     this.#knownRevision = revision;
     this.#known = written;

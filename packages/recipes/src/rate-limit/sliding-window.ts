@@ -105,7 +105,7 @@ export class SlidingWindow {
       return afterConflict(runtime, conflicts);
     };
     const swap = { subject: `the rate limit "${this.#name}"`, targets: [target], plan, onConflict };
-    const revision = await compareAndSwap(etcdStore(this.#client), swap, options);
+    const revision = await compareAndSwap(etcdStore(this.#client.background), swap, options);
     if (planned === undefined) return;
     this.#knownRevision = revision;
     this.#grants = planned.grants.sort(byEnd);

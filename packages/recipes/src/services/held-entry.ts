@@ -191,7 +191,7 @@ export class HeldEntry {
         const isUnchanged = keyOf(this.#init.key).modRevision.equals(held.state.kv.modRevision);
         // The write may be sent twice, because at most one copy passes the comparison of the revision.
         const copyable: RequestOptions & { onCopy(): void } = { onCopy() {} };
-        await client
+        await client.background
           .txn()
           .if(guard, isUnchanged)
           .then(put(this.#init.key, held.valueBytes, { lease }))

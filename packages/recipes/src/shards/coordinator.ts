@@ -175,7 +175,7 @@ export class Coordinator {
   async #commit({ conditions, operations }: Step, turn: bigint): Promise<boolean> {
     const { client, layout, issues } = this.#init;
     const { key: ownKey, createRevision, lease } = this.own;
-    const transaction = client
+    const transaction = client.background
       .txn()
       .if(key(ownKey).createRevision.equals(createRevision), key(ownKey).lease.equals(lease))
       .if(key(layout.turn).modRevision.equals(turn), ...conditions)

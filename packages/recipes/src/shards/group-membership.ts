@@ -179,7 +179,7 @@ export class GroupMembership {
     const { client, layout, issues } = this.#host;
     const { digest, text } = this.#host.list();
     const name = layout.lists + digest;
-    const transaction = client
+    const transaction = client.background
       .txn()
       .if(key(name).missing())
       .then(put(name, text, { lease }));

@@ -109,7 +109,7 @@ export class Holdings {
         if (this.#owned.get(name) === ownership) deletions.push(txn().if(ownership.guard).then(del(name)));
       }
       await this.#host.announced();
-      const transaction = client.txn().then(...deletions);
+      const transaction = client.background.txn().then(...deletions);
       if (deletions.length > 0) await issues.persist(signal, (options) => transaction.commit(options));
     }
     this.#isReleasing = false;

@@ -50,7 +50,7 @@ export class Deleter {
     const { keys } = waiter;
     // Sorted, so that watchers get the same events as when the lease ends.
     const deletions: Operation[] = (keys.length === 1 ? keys : keys.toSorted()).map((own) => del(own));
-    const request = this.#client
+    const request = this.#client.background
       .txn()
       .if(guardOf(waiter))
       .then(...deletions, ...(reads ?? []));
@@ -67,7 +67,7 @@ export class Deleter {
   }
 
   async #sendBatch(batch: readonly PendingDeletion[]): Promise<void> {
-    const request = this.#client.txn().then(...batch.map(({ waiter }) => txn().if(guardOf(waiter)).then(del(waiter.key))));
+    const request = this.#client.background.txn().then(...batch.map(({ waiter }) => txn().if(guardOf(waiter)).then(del(waiter.key))));
     let isCopied = false;
     const options = copyable(() => {
       isCopied = true;

@@ -40,7 +40,7 @@ interface EntryRequest {
 export async function enqueue(request: EntryRequest, rule: TurnRule): Promise<Entry> {
   const { waiter, value } = request;
   const { client, queues, keys, lease } = waiter;
-  const result = await client
+  const result = await client.background
     .txn()
     .if(...lease.guards, ...keys.map((own) => key(own).missing()))
     .then(...keys.map((own) => put(own, value, { lease })), ...rule.reads(queues, undefined))
@@ -62,7 +62,7 @@ export async function enterIfEmpty(request: EntryRequest, onlyIf: Comparison | u
   const { waiter, value } = request;
   const { client, queues, keys, lease } = waiter;
   const ranges = queues.map((queue) => prefix(`${queue}/`));
-  const result = await client
+  const result = await client.background
     .txn()
     .if(...lease.guards, ...ranges.map((range) => key(range).missing()), ...(onlyIf === undefined ? [] : [onlyIf]))
     .then(...keys.map((own) => put(own, value, { lease })))

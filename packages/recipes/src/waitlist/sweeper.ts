@@ -83,7 +83,7 @@ export class Sweeper {
       if (stray === undefined || !keys.has(name)) continue;
       this.sweptRevisions.add(stray.createRevision);
       const deletion = txn().if(key(name).createRevision.equals(stray.createRevision)).then(del(name));
-      await client
+      await client.background
         .txn()
         .if(...lease.guards)
         .then(deletion)

@@ -103,7 +103,7 @@ export function guardOf({ key: first, keys, lease, token }: Waiter): Comparison 
  * @throws ConclaveError `guard-failed`
  */
 export async function writeTo(waiter: Waiter, operation: PutOperation | DeleteOperation): Promise<boolean> {
-  const { succeeded } = await waiter.client.txn().if(guardOf(waiter)).then(operation).commit();
+  const { succeeded } = await waiter.client.background.txn().if(guardOf(waiter)).then(operation).commit();
   if (!succeeded) await assertGone(waiter);
   return succeeded;
 }

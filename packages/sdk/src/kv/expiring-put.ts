@@ -68,6 +68,14 @@ export async function putIfAbsent(
   if (client instanceof PolicyView)
     return await client.write(putIfAbsentOptions, given, putIfAbsent.bind(undefined, client.plain, copyOfBytes(key), copyOfBytes(value)));
   if (typeof client?.txn !== 'function') throw invalidArgument(`putIfAbsent needs a client or a namespace first, not ${typeOf(client)}`);
+  return await writeIfAbsent(client.background, { key, value }, given).finally(client.context.addWrite('a put', key));
+}
+
+async function writeIfAbsent(
+  client: Namespace,
+  { key, value }: Pick<ExpiringPut, 'key' | 'value'>,
+  given: PutIfAbsentOptions,
+): Promise<boolean> {
   const keyBytes = toBytes(copyOfBytes(key), 'a key');
   const valueBytes = toValueBytes(copyOfBytes(value), key);
   const rest = restOf(client, given);

@@ -24,6 +24,8 @@ const onceOptions = new KnownOptions<OnceOptions>('once', { ttlSeconds: true });
 export interface TxnSource {
   readonly engine: Engine;
   readonly commitOnce: (marker: OnceMarker, ttlSeconds: number, options: RequestOptions | undefined) => Promise<TxnResponse>;
+  /** Adds a write that `client.drain()` waits for, until the returned function is called. */
+  readonly addWrite: (name: string, key?: unknown) => () => void;
   /** Makes the attempts of a commit. Default: there is one. */
   readonly attempts?: CommitAttempts;
 }
@@ -195,14 +197,16 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
 
   /** @internal Returns the same transaction, with a policy that makes the attempts of its commit. */
   through(attempts: CommitAttempts): Txn<Success, Failure> {
-    const { engine, commitOnce } = this.#source;
-    return new Txn({ engine, commitOnce, attempts }, this.#prefix, this.#parts, this.#once);
+    const { engine, commitOnce, addWrite } = this.#source;
+    return new Txn({ engine, commitOnce, addWrite, attempts }, this.#prefix, this.#parts, this.#once);
   }
 
   #send(options: RequestOptions | undefined): Promise<TxnResult<Success, Failure>> {
+    const { success, failure } = this.#parts;
+    const mayWrite = this.#once !== undefined || !isReadOnly(success) || !isReadOnly(failure);
+    const endWrite = mayWrite ? this.#source.addWrite('a transaction') : undefined;
     return settledLater((resolve, reject) => {
       commitOptions.check(options);
-      const { success, failure } = this.#parts;
       const request = toTxnRequest(this.#prefix, this.#parts);
       noteNamedLeases(this.#source.engine, success);
       noteNamedLeases(this.#source.engine, failure);
@@ -215,9 +219,8 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
         this.#source.commitOnce(marker, ttlSeconds, options).then((response) => settle(writeTxn.result(response, context)), reject);
         return;
       }
-      const procedure = isReadOnly(success) && isReadOnly(failure) ? readTxn : writeTxn;
-      this.#source.engine.start(procedure, request, context, options, settle, reject);
-    });
+      this.#source.engine.start(mayWrite ? writeTxn : readTxn, request, context, options, settle, reject);
+    }, endWrite);
   }
 
   #with<Then extends readonly Operation[], Else extends readonly Operation[]>(parts: TxnParts<Then, Else>): Txn<Then, Else> {
@@ -270,12 +273,13 @@ const writeTxn = procedure(KV.methods.txn, {
 
 const readTxn = { ...writeTxn, isRepeatable: true };
 
+/** Runs before the operations are checked. */
 function isReadOnly(operations: readonly Operation[]): boolean {
   return operations.every(
     (operation) =>
-      operation.kind === 'get' ||
-      operation.kind === 'list' ||
-      (operation.kind === 'txn' && isReadOnly(operation.success) && isReadOnly(operation.failure)),
+      operation?.kind === 'get' ||
+      operation?.kind === 'list' ||
+      (operation?.kind === 'txn' && isReadOnly(operation.success) && isReadOnly(operation.failure)),
   );
 }
 

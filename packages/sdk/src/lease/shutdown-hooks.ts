@@ -16,6 +16,10 @@ interface ShutdownHook {
   at: number;
 }
 
+interface Write extends Pick<ShutdownHook, 'name' | 'at'> {
+  readonly key: unknown;
+}
+
 /** Time after which waits without a timeout are cancelled, if nothing but waits is left. */
 const waitGraceMs = 3_000;
 
@@ -24,8 +28,8 @@ export class ShutdownHooks {
   readonly #engine: Engine;
   /** An array, because V8 chains the outgrown tables of a busy Set, which keeps removed entries alive through minor collections. */
   readonly #hooks: ShutdownHook[] = [];
-  /** Writes under way, oldest first. */
-  readonly #writes = new Set<Pick<ShutdownHook, 'name' | 'number'>>();
+  /** Writes under way. An array for the same reason. */
+  readonly #writes: Write[] = [];
   readonly #waiters = new Set<() => void>();
   #added = 0;
   #isShuttingDown = false;
@@ -46,24 +50,14 @@ export class ShutdownHooks {
     // Deferred, because the caller has not received the returned function yet.
     if (this.#isShuttingDown) this.#engine.runtime.endOfTurn(onShutdown);
     if (this.#isShuttingDown) for (const review of this.#waiters) review();
-    return () => {
-      if (hook.at < 0) return;
-      const last = hooks.pop() as ShutdownHook;
-      if (last !== hook) hooks[hook.at] = last;
-      last.at = hook.at;
-      hook.at = -1;
-      if (this.#isShuttingDown) for (const review of this.#waiters) review();
-    };
+    return () => this.#remove(hooks, hook);
   }
 
   /** Adds a write. One that begins after all hooks are removed is not waited for, because a stream of writes might never pause. */
-  addWrite(name: string): () => void {
-    const write = { name, number: this.#added++ };
-    this.#writes.add(write);
-    return () => {
-      this.#writes.delete(write);
-      for (const review of this.#waiters) review();
-    };
+  addWrite(name: string, key?: unknown): () => void {
+    const write = { name, key, at: this.#writes.length };
+    this.#writes.push(write);
+    return () => this.#remove(this.#writes, write);
   }
 
   /**
@@ -86,12 +80,12 @@ export class ShutdownHooks {
           timer = undefined;
           for (const { cancel, hasTimeout } of [...this.#hooks]) if (!hasTimeout) cancel?.();
         };
-        /** Number of the first write that began after all hooks were removed. */
-        let lateFrom: number | undefined;
+        /** Writes that were under way when the last hook was removed. */
+        let awaited: Write[] | undefined;
         const review = (): void => {
-          lateFrom = this.isEmpty ? (lateFrom ?? this.#added) : undefined;
-          const [oldest] = this.#writes;
-          if (lateFrom !== undefined && (oldest === undefined || oldest.number >= lateFrom)) resolve();
+          awaited = this.isEmpty ? (awaited ?? [...this.#writes]) : undefined;
+          while (awaited?.at(-1)?.at === -1) awaited.pop();
+          if (awaited?.length === 0) resolve();
           else if (!this.isEmpty && this.#areAllWaiting) timer ??= this.#engine.runtime.timer(waitGraceMs, cancelEndlessWaits);
           else {
             timer?.cancel();
@@ -108,14 +102,22 @@ export class ShutdownHooks {
       (signal) => {
         if (signal === undefined && this.#areAllWaiting) {
           this.#cancelWaits();
-          if (this.#writes.size === 0) return;
+          if (this.#writes.length === 0) return;
         }
-        giveUp(
-          [...inOrder(), ...this.#writes].map(({ name }) => name),
-          signal,
-        );
+        // A write that consists of others is counted with them, often under the same name.
+        const writes = new Set(this.#writes.map(({ name, key }) => (typeof key === 'string' ? `${name} of "${key}"` : name)));
+        giveUp([...inOrder().map(({ name }) => name), ...writes], signal);
       },
     );
+  }
+
+  #remove<Entry extends { at: number }>(list: Entry[], entry: Entry): void {
+    if (entry.at < 0) return;
+    const last = list.pop() as Entry;
+    if (last !== entry) list[entry.at] = last;
+    last.at = entry.at;
+    entry.at = -1;
+    if (this.#isShuttingDown) for (const review of this.#waiters) review();
   }
 
   get #areAllWaiting(): boolean {

@@ -138,7 +138,7 @@ export class PolicyView<Fallback = never> {
     options: Options | undefined,
     send: (rest: Options) => Promise<T>,
   ): Promise<T> {
-    return this.#run({ known, mayWrite: true }, options, send);
+    return this.#run({ known, mayWrite: true }, options, send).finally(this.plain.context.addWrite('a write with a policy'));
   }
 
   async #run<Options extends RequestOptions, T>(

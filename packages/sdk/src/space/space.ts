@@ -1,6 +1,7 @@
 import { isPromise, type Runtime } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { viewOptions } from '../call-options.ts';
+import type { ClientContext } from '../client-context.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { allKeys, type Target } from '../kv/key-range.ts';
@@ -39,6 +40,7 @@ export type EntryEmission<T, Options extends EntryWatchOptions> = EntryEvent<T> 
 /** Methods of the namespace that a space uses. */
 interface StoredKeys {
   readonly runtime: Runtime;
+  readonly context: Pick<ClientContext, 'addWrite'>;
   put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult>;
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined>;
   list(target: Target, options?: ListOptions & RequestOptions): Promise<ListResult>;
@@ -78,7 +80,8 @@ export class Space<In, Out = In> {
 
   /** Writes one key. */
   async put(key: Key, value: In, options?: EntryPutOptions): Promise<Omit<PutResult, 'prevKv'>> {
-    const { revision } = await this.#keys.put(key, await this.encode(key, value), options);
+    const write = this.encode(key, value).then((encoded) => this.#keys.put(key, encoded, options));
+    const { revision } = await write.finally(this.#keys.context.addWrite('a put', key));
     return withJsonForm({ revision });
   }
 

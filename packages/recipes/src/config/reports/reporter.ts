@@ -137,7 +137,7 @@ export class Reporter {
       await Promise.all([client.lease.grantById(lease, failedStartSeconds), this.#init.isBare || this.#learnMarks()]);
       const issues = this.#shown((active.refusal?.issues ?? []).map((issue) => toIssue('invalid-value', issue)));
       const record = { ...processOf(client), instance: names[2], version: '', ...this.#acceptance, refusals: [], issues };
-      await client.put(failedStartKeyOf(names, copy.program), JSON.stringify(record), { lease });
+      await client.background.put(failedStartKeyOf(names, copy.program), JSON.stringify(record), { lease });
     };
     // The caller gets the refusal in any case.
     await within(
@@ -169,7 +169,7 @@ export class Reporter {
     this.#participant.close();
     if (lease?.state !== 'held' || this.#record === undefined) return;
     // Without this write, a trial takes the process for crashed, and returns to the old value.
-    await client.put(this.#key, this.#record(), { lease, deadlineMs: revokeMs }).catch(() => undefined);
+    await client.background.put(this.#key, this.#record(), { lease, deadlineMs: revokeMs }).catch(() => undefined);
   }
 
   #recordDecisions(revision: bigint): void {
@@ -257,7 +257,7 @@ export class Reporter {
             if (this.#hasNewMessages()) await this.#learnMarks();
             text = record();
             // The condition keeps a late copy from bringing back an older report.
-            const update = client
+            const update = client.background
               .txn()
               .if(keyOf(key).modRevision.lessThan(writtenAt + 1n), keyOf(key).createRevision.equals(this.#createdAt))
               .then(put(key, text, { lease }))
@@ -332,7 +332,7 @@ export class Reporter {
     const { kvs } = await client.list(key, options);
     // The record begins with the process that has written it.
     if (kvs[0]?.value.endsWith(JSON.stringify(description).slice(1)) === true) return;
-    await client.put(key, JSON.stringify({ ...processOf(client), ...description }), options);
+    await client.background.put(key, JSON.stringify({ ...processOf(client), ...description }), options);
     await this.#deleteOldVersions(options);
   }
 
@@ -342,7 +342,7 @@ export class Reporter {
     const missing = new Map(validator.declaredPaths.map((path) => [secretKeyOf(names, path), '']));
     if (isBare && missing.size > 0)
       for (const { key } of (await client.list(prefix(prefixBelow('secret', names)), options)).kvs) missing.delete(key);
-    if (missing.size > 0) await etcdStore(client).write(missing, always, options);
+    if (missing.size > 0) await etcdStore(client.background).write(missing, always, options);
     this.#areSecretsMarked = true;
   }
 
@@ -355,7 +355,7 @@ export class Reporter {
     if (!isBare) await this.#markSecrets(options);
     const ofVersion = put(prefixBelow('schema', names.slice(0, 2)) + version, JSON.stringify({ ...processOf(client), ...description }));
     const before = await client.list(key, { ...options, countOnly: true });
-    const { succeeded, revision, responses } = await client
+    const { succeeded, revision, responses } = await client.background
       .txn()
       .if(keyOf(key).modRevision.lessThan(before.revision + 1n))
       .then(
@@ -389,7 +389,11 @@ export class Reporter {
     const kept = new Set(report?.processes.map((one) => versions + one.version));
     kept.add(report?.versions.find(({ isBare }) => !isBare)?.key ?? '');
     for (const old of kvs.slice(versionsMax).filter((one) => !kept.has(one.key)))
-      await etcdStore(client).write(new Map([[old.key, undefined]]), { ...always, targets: [old.key], since: old.modRevision }, options);
+      await etcdStore(client.background).write(
+        new Map([[old.key, undefined]]),
+        { ...always, targets: [old.key], since: old.modRevision },
+        options,
+      );
   }
 
   #describe(): VersionRecord {

@@ -205,7 +205,7 @@ export class LastGoodCopy {
     const last = this.#saved;
     if (last?.key === key && last.start === draft.ofDay) return;
     // The instance has lost its last setting. Its own copy would grow old.
-    if (last !== undefined && last.key !== shared && key === shared) await client.delete(last.key);
+    if (last !== undefined && last.key !== shared && key === shared) await client.background.delete(last.key);
     for (;;) {
       const { value } = keyOf(key);
       const check = client.txn().if(value.greaterThan(draft.ofDay), value.lessThan(`${draft.ofDay}~`));
@@ -230,7 +230,7 @@ export class LastGoodCopy {
     const revoke = async (id = 0n): Promise<void> => void (id !== 0n && (await client.lease.revoke(id).catch(() => undefined)));
     await client.lease.grantById(lease, ttlSeconds);
     this.#answers++;
-    const write = client
+    const write = client.background
       .txn()
       .if(keyOf(key).modRevision.equals(old?.modRevision ?? 0n))
       .then(put(key, value, { lease }));

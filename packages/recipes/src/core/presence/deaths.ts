@@ -113,7 +113,7 @@ export class DeathSweep {
       const batch = dead.splice(0, batchMax);
       summary = this.#extended(summary, batch.map(startIn), now);
       // A condition fails if another process has swept first, or if a process that looked dead has written again or recorded its stop.
-      const result = await this.#client
+      const result = await this.#client.background
         .txn()
         .if(key(keys.deaths).modRevision.equals(revision), ...batch.map((kv) => key(kv.keyBytes).modRevision.equals(kv.modRevision)))
         .then(put(keys.deaths, JSON.stringify(summary)), ...batch.map((kv) => del(kv.keyBytes)))

@@ -196,7 +196,7 @@ export class Presence {
       const recording = txn()
         .if(...isLatest)
         .then(put(record, value));
-      const written = client
+      const written = client.background
         .txn()
         .if(...conditions)
         .then(...moves, recording, put(this.#startOf(mark), value), ...(sweep?.reads ?? []))
@@ -237,7 +237,7 @@ export class Presence {
       .if(key(record).exists(), ...others.map((gap) => key(gap).version.equals(0)))
       .then(ending, del(prefix(ledger)));
     const deleted = [...own.map((mark) => this.#startOf(mark)), ...('key' in this.#marking ? [] : own)];
-    const stop = this.#client.txn().then(asLast, ...deleted.map((one) => del(one)));
+    const stop = this.#client.background.txn().then(asLast, ...deleted.map((one) => del(one)));
     const message = `the stop of ${subject} was not recorded, so the doctor may report a death: if it is gone for good, run conclave forget`;
     try {
       const { revision } = await stop.commit({ deadlineMs: stopMs });

@@ -174,7 +174,7 @@ export async function noteDrains(
   const stored = await client.get(record, options);
   if (stored === undefined) return;
   const value = JSON.stringify({ ...JSON.parse(stored.value), drains });
-  await client.txn().if(keyOf(record).modRevision.equals(stored.modRevision)).then(put(record, value)).commit(options);
+  await client.background.txn().if(keyOf(record).modRevision.equals(stored.modRevision)).then(put(record, value)).commit(options);
 }
 
 /** Deletes the record of an entry that was removed, unless a process still has the entry. */
@@ -183,7 +183,7 @@ export async function dropRecord(
   { subject, record, marks, ledger }: PresenceKeys,
   { deadlineMs, signal }: RequestOptions,
 ): Promise<void> {
-  const deletion = client
+  const deletion = client.background
     .txn()
     .if(keyOf(prefix(marks)).version.equals(0))
     .then(del(record), del(prefix(ledger)));

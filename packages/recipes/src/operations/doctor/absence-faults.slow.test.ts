@@ -261,14 +261,15 @@ describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list
 
 /** Replaces the commit of each transaction of a client that writes a record. */
 function answeringRecords(client: Client, commit: () => Promise<never>): Client {
-  const { txn } = client;
+  const { background } = client;
+  const { txn } = background;
   const tapped = (built: ReturnType<typeof txn>): ReturnType<typeof txn> => {
     const when = built.if.bind(built);
     const then: (...all: Operation[]) => unknown = built.then.bind(built);
     Object.defineProperty(built, 'if', { value: (...all: Comparison[]) => tapped(when(...all)) });
     return Object.defineProperty(built, 'then', { value: (...all: Operation[]) => (isRecordWrite(all) ? { commit } : then(...all)) });
   };
-  client.txn = () => tapped(txn.call(client));
+  background.txn = () => tapped(txn.call(background));
   return client;
 }
 
