@@ -250,13 +250,14 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
     const { client, settings, flags, services } = this.#parts;
     const store = client?.state.state ?? 'ready';
     if (this.signal.aborted) return { status: 'down', store, message: 'the service is shutting down' };
+    if (store === 'closed') return { status: 'down', store, message: 'the client is closed' };
     const parts = [settings, flags, ...services.values()].filter((part) => part !== undefined);
     if (!parts.every(({ isLoaded }) => isLoaded))
       return { status: 'down', store, message: 'settings, flags or instances are not loaded yet' };
     const isSynced = parts.every(({ state }) => state.isSynced);
     if (client === undefined || (isSynced && (store === 'ready' || store === 'degraded'))) return { status: 'up', store };
     const message = 'the store cannot be followed, so settings, flags and instances are the last known ones';
-    return { status: requireStore || store === 'closed' ? 'down' : 'up', store, message };
+    return { status: requireStore ? 'down' : 'up', store, message };
   }
 
   /** @internal */

@@ -1,6 +1,7 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { type RegisterOptions, type Registration, register } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
-import { numberOrType, sharedByCopies, sleep } from '@conclave/sdk/internal';
+import { numberOrType, sharedByCopies, sleep, within } from '@conclave/sdk/internal';
 import { addressOf, betterHost } from './address.ts';
 import { invalidArgument } from './errors.ts';
 import { healthFor } from './health-path.ts';
@@ -67,6 +68,11 @@ export class LifeCycle {
   #served: Promise<string | undefined> | undefined;
   #drain: Promise<void> | undefined;
   #isCutShort = false;
+  /** End of the time for the drain, on the monotonic clock. Undefined unless the drain is running. */
+  #drainEndsAt: number | undefined;
+  readonly #ended = Promise.withResolvers<void>();
+  readonly #inCleanup = new AsyncLocalStorage<true>();
+  #hasWarnedOfClient = false;
 
   constructor(client: Client, name: string, options: ShutdownOptions) {
     const { drainMs = 1_000, shutdownTimeoutMs = 25_000, handleSignals = true } = options;
@@ -119,7 +125,16 @@ export class LifeCycle {
 
   /** Makes the shutdown wait for the requests of a server. Servers stop one after the other, in the order of these calls. */
   serve(server: NodeServer): void {
-    this.#servers.push(new Requests(server, this.#client.runtime));
+    this.#servers.push(new Requests(server, this.#client.runtime, () => this.#checkClient()));
+  }
+
+  #checkClient(): void {
+    if (!this.#client.context.closed.aborted || this.#hasWarnedOfClient || !open.has(this)) return;
+    this.#hasWarnedOfClient = true;
+    const message =
+      `the service ${this.#name} answers requests although its client is closed, so its settings and flags are frozen and its jobs ` +
+      'do not run: declare the client with const instead of await using, and let the shutdown close it';
+    this.#client.runtime.log.error({ code: 'CONCLAVE_CLIENT_CLOSED' }, message);
   }
 
   /** Registers a server that listens. Once the shutdown has begun, the registration is not stored. */
@@ -155,8 +170,13 @@ export class LifeCycle {
 
   /** Leaves the service, and finishes its requests and jobs within the time limit. Idempotent, and never rejects. */
   drain(): Promise<void> {
-    this.#drain ??= this.#drainNow();
+    this.#drain ??= this.#drainNow().finally(() => (this.#drainEndsAt = undefined));
     return this.#drain;
+  }
+
+  /** Runs the cleanup of the program. If that disposes of the client, it does not wait for the shutdown, of which it is a part. */
+  cleanUp<Result>(cleanup: () => Result): Result {
+    return this.#inCleanup.run(true, cleanup);
   }
 
   /** Drains, and closes the client unless another server still uses it. */
@@ -171,7 +191,17 @@ export class LifeCycle {
   cancel(): void {
     open.delete(this);
     this.#ignoreSignals?.();
+    this.#client.context.disposalWaits.delete(this.#delayDisposal);
+    this.#ended.resolve();
   }
+
+  readonly #delayDisposal = (): Promise<void> | undefined => {
+    if (this.#inCleanup.getStore()) return undefined;
+    const { runtime } = this.#client;
+    // A disposal after the drain may come from a hook of the framework, which the shutdown waits for in turn.
+    const drainLeftMs = this.#drainEndsAt === undefined ? 0 : this.#drainEndsAt - runtime.monotonic();
+    return within(runtime, drainLeftMs + cleanUpMs, this.#ended.promise);
+  };
 
   get #peers(): readonly Peer[] {
     return [...open.values()].filter((other) => other.client === this.#client);
@@ -181,6 +211,8 @@ export class LifeCycle {
     const client = this.#client;
     const { runtime } = client;
     const endsAt = runtime.monotonic() + this.#timeoutMs;
+    this.#drainEndsAt = endsAt;
+    client.context.disposalWaits.add(this.#delayDisposal);
     let timer: { cancel(): void } | undefined;
     const timeUp = new Promise<void>((resolve) => (timer = runtime.timer(this.#timeoutMs, resolve)));
     // Jobs stop at once. Requests may still take locks, so the wait comes after them.

@@ -87,7 +87,7 @@ export async function registerServer(
   const close = (): Promise<void> => {
     closed ??= life
       .drain()
-      .then(async () => void (await resultOf(await onClose?.(), () => [client.context.closed])))
+      .then(() => life.cleanUp(async () => void (await resultOf(await onClose?.(), () => [client.context.closed]))))
       .finally(() => life.close());
     return closed;
   };

@@ -42,15 +42,18 @@ export interface Limits {
 export class Requests {
   readonly #server: NodeServer;
   readonly #runtime: Client['runtime'];
+  readonly #onRequest: () => void;
   /** Latest request of each busy connection, which ends after all earlier ones. In HTTP/2, each stream counts as a connection. */
   readonly #open = new Map<object, Exchange>();
   readonly #sockets = new Set<Socket>();
   readonly #sessions = new Set<Http2Session>();
   #isEndingConnections = false;
 
-  constructor(server: NodeServer, runtime: Client['runtime']) {
+  /** @param onRequest - called when a request arrives, and again when it has been answered */
+  constructor(server: NodeServer, runtime: Client['runtime'], onRequest: () => void) {
     this.#server = server;
     this.#runtime = runtime;
+    this.#onRequest = onRequest;
     // A listener would change how Node answers, and libraries such as socket.io remove the listeners that they find.
     const emit = server.emit.bind(server) as (event: string, ...args: unknown[]) => boolean;
     server.emit = ((event: string, ...args: unknown[]): boolean => {
@@ -128,6 +131,13 @@ export class Requests {
       this.#addRequest(first as IncomingMessage, second as ServerResponse);
   }
 
+  #add(connection: object, exchange: Exchange): void {
+    this.#open.set(connection, exchange);
+    this.#onRequest();
+    const output = exchange.response ?? exchange.stream;
+    output?.on('finish', this.#onRequest);
+  }
+
   #addSocket(socket: Socket): void {
     if (this.#sockets.has(socket)) return;
     this.#sockets.add(socket);
@@ -144,7 +154,7 @@ export class Requests {
 
   #addStream(stream: ServerHttp2Stream, { ':method': method, ':path': url, accept }: IncomingHttpHeaders): void {
     if (stream.session !== undefined) this.#addSession(stream.session);
-    this.#open.set(stream, { method, url, accept, stream, isAnswered: method === 'CONNECT' ? () => stream.headersSent : undefined });
+    this.#add(stream, { method, url, accept, stream, isAnswered: method === 'CONNECT' ? () => stream.headersSent : undefined });
     if (method === 'GET') lookForData(stream);
     stream.once('close', () => this.#open.delete(stream));
   }
@@ -152,13 +162,13 @@ export class Requests {
   #addTunnel({ method, url }: IncomingMessage, socket: Socket): void {
     const { bytesWritten } = socket;
     this.#addSocket(socket);
-    this.#open.set(socket, { method, url, accept: undefined, isAnswered: () => socket.bytesWritten > bytesWritten });
+    this.#add(socket, { method, url, accept: undefined, isAnswered: () => socket.bytesWritten > bytesWritten });
   }
 
   #addRequest({ method, url, headers, socket }: IncomingMessage, response: ServerResponse): void {
     if (this.#isEndingConnections) endConnectionAfter(response);
     this.#addSocket(socket);
-    this.#open.set(socket, { method, url, accept: headers.accept, response });
+    this.#add(socket, { method, url, accept: headers.accept, response });
     if (method === 'GET') lookForData(response);
     response.once('close', () => this.#open.get(socket)?.response === response && this.#open.delete(socket));
   }

@@ -92,6 +92,8 @@ export interface ClientContext {
   readonly addWork: (name: string, stop: () => void, cancel?: () => void, hasTimeout?: boolean) => () => void;
   /** Adds a write that `client.drain()` waits for, until the returned function is called. */
   readonly addWrite: (name: string, key?: unknown) => () => void;
+  /** Functions that the disposal of the client calls. It closes the client when the promises that they return have resolved. */
+  readonly disposalWaits: Set<() => Promise<void> | undefined>;
   /**
    * Whether the client has just returned from an outage, and holds back its watches until its leases are renewed. Reads that can wait
    * should do so too.
@@ -141,8 +143,14 @@ export function assertIdentity(identity: Identity | false | undefined): void {
   if (identity.pid !== undefined && !Number.isSafeInteger(identity.pid)) throw invalidArgument('identity.pid must be an integer');
 }
 
+/** Parts of a client that the context needs. */
+interface ContextSource extends Pick<ClientContext, 'addWrite' | 'disposalWaits'> {
+  readonly engine: Engine;
+  readonly work: ShutdownHooks;
+}
+
 export function contextOf(
-  { engine, work, addWrite }: { readonly engine: Engine; readonly work: ShutdownHooks } & Pick<ClientContext, 'addWrite'>,
+  { engine, work, addWrite, disposalWaits }: ContextSource,
   { identity, observer }: ContextOptions,
   namespace: KeyPrefix,
 ): ClientContext {
@@ -181,6 +189,7 @@ export function contextOf(
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
     addWork: (name, stop, cancel, hasTimeout) => work.add(stop, name, cancel, hasTimeout),
     addWrite,
+    disposalWaits,
     async readable(options) {
       readableOptions.check(options);
       const { username } = engine;

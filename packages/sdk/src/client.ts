@@ -80,6 +80,7 @@ export interface Core extends TxnSource {
   readonly views: ViewHub;
   /** Work that `drain` waits for. */
   readonly work: ShutdownHooks;
+  readonly disposalWaits: ClientContext['disposalWaits'];
 }
 
 export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: ContextOptions): Core {
@@ -97,6 +98,7 @@ export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: 
     watches: new WatchHub(engine),
     views: new ViewHub(engine, feed),
     work,
+    disposalWaits: new Set(),
     addWrite: (name, key) => work.addWrite(name, key),
   };
 }
@@ -208,7 +210,8 @@ class NamespaceView implements Namespace {
 /**
  * A connected client. Made by {@link connect}.
  *
- * An open client can keep the process alive. Close it when done, or declare it with `await using`.
+ * An open client can keep the process alive. Close it when done. `await using` does that at the end of the block or file, so a
+ * service declares its client with `const`.
  */
 export class Client extends NamespaceView implements Namespace, AsyncDisposable {
   /** Members of the cluster. */
@@ -320,8 +323,10 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
     return this.#close;
   }
 
+  /** Closes the client. If an adapter of `@conclave/frameworks` is shutting down, waits for that first, within its time limits. */
   [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
+    const waits = [...this.#core.disposalWaits].flatMap((wait) => wait() ?? []);
+    return waits.length === 0 ? this.close() : Promise.all(waits).then(() => this.close());
   }
 
   async #leave(): Promise<void> {

@@ -551,6 +551,12 @@ describe('Fastify', () => {
     expect([statuses, await instances()]).toEqual([[200, 401], 0]);
   });
 
+  test('is down once its client is closed', async () => {
+    const { conclave } = await create({ flags: 'shop' });
+    await conclave.client.close();
+    expect(conclave.health()).toEqual({ status: 'down', store: 'closed', message: 'the client is closed' });
+  });
+
   test('stays up without the store, unless that is required', async () => {
     const { conclave } = await create({ flags: 'shop' });
     expect(conclave.health()).toEqual({ status: 'up', store: 'ready' });

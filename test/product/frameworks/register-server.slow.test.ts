@@ -2,11 +2,13 @@ import { once } from 'node:events';
 import { createServer, type RequestListener, type Server } from 'node:http';
 import http2 from 'node:http2';
 import { type AddressInfo, connect as dial } from 'node:net';
+import { setImmediate } from 'node:timers/promises';
 import { dashboard } from '@conclave/dashboard';
 import { type RegisterServerOptions, registerServer } from '@conclave/frameworks';
 import { lock } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
+import { cluster } from '@conclave/testing';
 import { captureWarnings, eventually, systemHas, within } from '@conclave/testkit';
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { Program } from '../../release/package/program.ts';
@@ -123,6 +125,79 @@ test('cuts short what is not finished in time, and names it', async () => {
   expect(await answer).toBe('cut');
   const message = expect.stringMatching(/not answered GET \/slow; .* still runs the body of lock stuck\)/);
   expect(await eventually('the warning', () => warnings.all[0])).toMatchObject({ code: 'CONCLAVE_SHUTDOWN_TIMEOUT', message });
+});
+
+describe('the disposal of the client', () => {
+  test('waits for the requests and the cleanup of a shutdown that has begun', async () => {
+    using warnings = captureWarnings();
+    const { server, origin, close } = await serve(() => undefined, { onClose: () => client.put('cart/closed', 'yes') });
+    const answer = fetch(origin);
+    const [, response] = await once(server, 'request');
+    const ended = Promise.all([close(), client[Symbol.asyncDispose]()]);
+    await eventually('it stops listening', () => !server.listening);
+    await client.put('cart/paid', 'yes');
+    response.end('paid');
+    await ended;
+    expect(await (await answer).text()).toBe('paid');
+    expect(client.state.state).toBe('closed');
+    expect(warnings.all).toEqual([]);
+  });
+
+  test('does not wait for the cleanup that it is part of', async () => {
+    await using c = await cluster({ size: 1 });
+    const own = await c.client();
+    const server = listen();
+    await once(server, 'listening');
+    const onClose = () => own[Symbol.asyncDispose]();
+    const { close } = await c.run(registerServer(own, 'cart', server, { drainMs: 0, handleSignals: false, onClose }));
+    const since = c.runtime.monotonic();
+    await c.run(close());
+    expect(c.runtime.monotonic() - since).toBeLessThan(1_000);
+  });
+
+  test('waits for a cleanup that hangs only within the time limits', async () => {
+    await using c = await cluster({ size: 1 });
+    const own = await c.client();
+    const server = listen();
+    await once(server, 'listening');
+    const cleanup = Promise.withResolvers<void>();
+    onTestFinished(() => cleanup.resolve());
+    const options = { drainMs: 0, handleSignals: false, shutdownTimeoutMs: 10_000, onClose: () => cleanup.promise };
+    const { close } = await c.run(registerServer(own, 'cart', server, options));
+    void close();
+    void own[Symbol.asyncDispose]();
+    await c.advance(13_000);
+    expect(own.state.state).toBe('ready');
+    await c.advance(2_000);
+    expect(own.state.state).toBe('closed');
+  });
+});
+
+describe('a server whose client is closed', () => {
+  test('warns once, at its first request', async () => {
+    using warnings = captureWarnings();
+    const { origin, close } = await serve();
+    await fetch(origin);
+    await client[Symbol.asyncDispose]();
+    await setImmediate();
+    expect(warnings.all).toEqual([]);
+    await fetch(origin);
+    await fetch(origin);
+    expect(warnings.all).toMatchObject([{ code: 'CONCLAVE_CLIENT_CLOSED', message: expect.stringContaining('const') }]);
+    await close();
+  });
+
+  test('warns when it answers a request that had arrived before', async () => {
+    using warnings = captureWarnings();
+    const { server, origin, close } = await serve(() => undefined);
+    const answer = fetch(origin);
+    const [, response] = await once(server, 'request');
+    await client.close();
+    response.end();
+    await answer;
+    expect(await eventually('the warning', () => warnings.all[0])).toMatchObject({ code: 'CONCLAVE_CLIENT_CLOSED' });
+    await close();
+  });
 });
 
 describe('does not wait for', () => {
