@@ -140,7 +140,8 @@ export class Registration implements AsyncDisposable {
 
   /**
    * Changes the given properties, and waits until the entry is written. If the store is unreachable, the call rejects and the
-   * entry is written later. `undefined` restores the default of a property. A new address has to pass the health check.
+   * entry is written later. `undefined` restores the default of a property. A new address has to pass the health check. An instance
+   * that is closing stays `draining`.
    *
    * @throws ConclaveError `invalid-argument`, `deadline-exceeded`, `session-closed` or `hold-released` after the instance has
    * left, …
@@ -155,7 +156,8 @@ export class Registration implements AsyncDisposable {
     assertCheckable(this.#init.health, values.address);
     if (this.#init.session !== undefined) assertReachable(values.address);
     if (values.address !== this.#values.address && !this.#life.signal.aborted) this.#startChecks(values.address);
-    this.#values = values;
+    // An instance that reports its own state must not return to traffic while it leaves.
+    this.#values = this.#life.signal.aborted ? { ...values, state: 'draining' } : values;
     if (this.state !== 'draining') this.#drain = undefined;
     this.#recordPresence();
     const placed = this.#entry.place(request);

@@ -101,6 +101,22 @@ onEveryTarget('services', (target) => {
       await eventually('the first instance is back', async () => (await other.get(keyOf('port-80')))?.value.includes('first'));
     });
 
+    test.each(['up', undefined] as const)('stays draining if it gets the state %s while it closes', async (state) => {
+      const seen = await watched();
+      const instance = await register(client, mine, { address: 'a:1', drainMs: 300 });
+      // The update may find that the instance has left.
+      await Promise.allSettled([instance.close(), instance.update({ state, metadata: { load: 1 } })]);
+      await eventually('the entry is deleted', () => seen.includes('gone'));
+      expect(seen.lastIndexOf('up')).toBe(0);
+    });
+
+    test('returns to traffic after a drain if it is not closing', async () => {
+      await using instance = await register(client, mine, { address: 'a:1', drainMs: 0 });
+      await instance.drain();
+      await instance.update({ state: 'up' });
+      expect(instance.state).toBe('up');
+    });
+
     test.each(['signal', 'close', 'dispose', 'the client'])('drains before it leaves (%s)', async (way) => {
       const seen = await watched();
       const own = await target.connect();
