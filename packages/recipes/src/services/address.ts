@@ -40,3 +40,22 @@ export function hostAndPortOf(address: string): { readonly host: string; readonl
   const [, host = authority, port] = /^(.*[^:]|.*::|):([^:\]]*)$/s.exec(authority) ?? [];
   return { host, port };
 }
+
+/** Server in a form that can be compared. An address may leave out the port. */
+export interface Place {
+  readonly host: string;
+  readonly port: string | undefined;
+}
+
+/** Returns the server of a URL, of `host:port`, or of a target of gRPC. */
+export function placeOf(address: string): Place {
+  const target = address.replace(/^(?:dns|ipv[46]):(?!\d+$)(?:\/\/[^/]*\/)?/, '');
+  const { host, port = { http: '80', https: '443' }[address.split('://', 1)[0] ?? ''] } = hostAndPortOf(target);
+  return { host: hostOf(host), port };
+}
+
+/** Returns a name or an IP address in one spelling. */
+export function hostOf(given: string): string {
+  const hostname = URL.parse(`http://${isIP(given) === 6 ? `[${given}]` : given}`)?.hostname ?? given;
+  return hostname.replaceAll(/[[\]]/g, '');
+}

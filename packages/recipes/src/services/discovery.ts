@@ -8,14 +8,14 @@ import { Lifetime } from '../core/lifetime.ts';
 import { closedSignalOf } from '../core/offline.ts';
 import { anything, OptionTable, shared } from '../core/options.ts';
 import { withoutLogin } from './address.ts';
+import { Attempt } from './attempt.ts';
 import { type AddressCheck, Balancer } from './balancer.ts';
 import type { Instance } from './instance.ts';
 import { InstanceView, type InstanceViewInit, type ListedInstance } from './instance-view.ts';
-import { outcomeOf, wasNeverSent } from './outcome.ts';
+import { outcomeOf } from './outcome.ts';
 import { type Called, CalledInstance, type Picked, PickedInstance } from './picked.ts';
 import type { Backend, Balance } from './pool.ts';
 import type { ServiceIssue, WhyNoCalls } from './records.ts';
-import { hasRedirected, redirectCount } from './redirects.ts';
 import { aSelector, type Canary, CanaryShare, type Selector } from './selection.ts';
 
 /** Options of `discover` that decide which instance gets a call. */
@@ -191,9 +191,9 @@ export class Discovery implements AsyncDisposable {
   }
 
   /**
-   * Calls an instance: `fn` makes one request to the given address. If the request was certainly not sent, for example because
-   * the connection was refused, the next instance gets it. All other errors are thrown, because only the caller knows whether the
-   * request may be repeated.
+   * Calls an instance: `fn` makes one request to the given address. If the connection to that instance cannot be made, and `fn` has
+   * sent no HTTP or gRPC request, it runs again with the next instance. All other errors are thrown, because only the caller knows
+   * whether the request may be repeated.
    *
    * An instance that fails three times in a row gets no calls for a while. Errors caused by the caller do not count: a `status`
    * of 4xx, gRPC's INVALID_ARGUMENT, NOT_FOUND and similar codes.
@@ -224,20 +224,24 @@ export class Discovery implements AsyncDisposable {
     const tried = new Set<string>();
     for (let backend = this.#pick(options, unfit); ;) {
       const { instance } = backend;
-      const redirects = redirectCount();
+      const attempt = new Attempt();
       try {
-        const result = (await resultOf(await fn(new CalledInstance(instance, signal)), () => [closedSignalOf(this.#client)])) as Result;
+        const called = new CalledInstance(instance, signal);
+        // An Observable sends its request only when `resultOf` subscribes to it.
+        const result = (await attempt.run(async () => resultOf(await fn(called), () => [closedSignalOf(this.#client)]))) as Result;
         this.#recordOutcome(backend, undefined);
         return result;
       } catch (error) {
         this.#recordOutcome(backend, error ?? new Error('the call failed with nothing'), signal);
-        if (signal.aborted || !wasNeverSent(error, instance.address) || hasRedirected(instance.address, redirects)) throw error;
+        if (signal.aborted || !(await attempt.isRepeatable(error, instance.address))) throw error;
         tried.add(instance.id);
         const now = this.#client.runtime.monotonic();
         const next = this.#balancer.pool(select, unfit, now).pickAgain(key, tried);
         if (next === undefined) throw error;
         next.inFlight++;
         backend = next;
+      } finally {
+        attempt.end();
       }
     }
   }

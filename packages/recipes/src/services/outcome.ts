@@ -1,5 +1,5 @@
 import { isTimeout } from '../core/time.ts';
-import { placeOf } from './redirects.ts';
+import { hostOf } from './address.ts';
 
 /**
  * Result of a call from the instance's point of view. Mistakes and cancellations by the caller do not count against the instance.
@@ -25,6 +25,8 @@ interface Failure {
   /** Set by axios. */
   readonly config?: { readonly signal?: AbortSignal };
   readonly syscall?: unknown;
+  readonly hostname?: unknown;
+  readonly address?: unknown;
   readonly port?: unknown;
   readonly details?: unknown;
   readonly cause?: unknown;
@@ -44,18 +46,43 @@ export function outcomeOf(error: unknown, signal?: AbortSignal): CallOutcome {
   return isCallerError ? 'succeeded' : 'failed';
 }
 
-/** Returns whether the request was certainly never sent to `address`. */
-export function wasNeverSent(error: unknown, address: string): boolean {
-  if (!isFailure(error)) return false;
-  const { code, syscall, port, details, cause, errors } = error;
+/** Connection that could not be made, as far as its error tells. */
+export interface ConnectFailure {
+  /** Name or IP address that the request was meant for. */
+  readonly host?: string | undefined;
+  readonly ip?: string | undefined;
+  readonly port?: string | undefined;
+}
+
+/**
+ * Returns the connections that an error says could not be made, and none if it has any other reason.
+ *
+ * @param hosts - hosts of the requests that have failed, by their errors
+ */
+export function connectFailuresIn(error: unknown, hosts: WeakMap<object, string>, outerHost?: string): readonly ConnectFailure[] {
+  if (!isFailure(error)) return [];
+  const { code, syscall, hostname, address, port, details, cause, errors } = error;
+  const host = hosts.get(error) ?? outerHost ?? (typeof hostname === 'string' ? hostOf(hostname) : undefined);
+  // `fetch` and axios report the original error as the cause.
+  const original = cause === error ? [] : connectFailuresIn(cause, hosts, host);
+  if (original.length > 0) return original;
   // The host has several addresses, and all of them were tried.
-  if (Array.isArray(errors) && errors.length > 0) return errors.every((one) => wasNeverSent(one, address));
-  if (code === grpcUnavailable) return typeof details === 'string' && /^(?:\w+: )?No connection established/.test(details);
-  // The error may come from another server that the request needed, after this one had received it.
-  if (typeof port === 'number' && placeOf(address).port !== `${port}`) return false;
-  if (connectCodes.includes(code) || code === 'UND_ERR_CONNECT_TIMEOUT') return true;
-  // `fetch` reports the original error as the cause.
-  return syscall === 'connect' || (cause !== undefined && cause !== error && wasNeverSent(cause, address));
+  if (Array.isArray(errors) && errors.length > 0) {
+    const tried = errors.map((one) => connectFailuresIn(one, hosts, host));
+    return tried.every((one) => one.length > 0) ? tried.flat() : [];
+  }
+  if (code === grpcUnavailable) return grpcFailuresIn(String(details));
+  if (!(connectCodes.includes(code) || code === 'UND_ERR_CONNECT_TIMEOUT' || syscall === 'connect')) return [];
+  if (typeof address !== 'string') return [{ host, port: port?.toString() }];
+  // The address of a Unix socket is its path, and the host of such a request means nothing.
+  return port === undefined ? [{}] : [{ host, ip: hostOf(address), port: String(port) }];
+}
+
+/** grpc-js has the last error of the channel only in its text. */
+function grpcFailuresIn(details: string): readonly ConnectFailure[] {
+  if (!/^(?:\w+: )?No connection established/.test(details)) return [];
+  const [, ip, port] = /connect E[A-Z]+ ([\da-f.:]+):(\d+)/.exec(details) ?? [];
+  return [{ ip, port }];
 }
 
 function isFailure(error: unknown): error is Failure {
