@@ -42,18 +42,18 @@ export interface Limits {
 export class Requests {
   readonly #server: NodeServer;
   readonly #runtime: Client['runtime'];
-  readonly #onRequest: () => void;
+  readonly #onTraffic: () => void;
   /** Latest request of each busy connection, which ends after all earlier ones. In HTTP/2, each stream counts as a connection. */
   readonly #open = new Map<object, Exchange>();
   readonly #sockets = new Set<Socket>();
   readonly #sessions = new Set<Http2Session>();
   #isEndingConnections = false;
 
-  /** @param onRequest - called when a request arrives, and again when it has been answered */
-  constructor(server: NodeServer, runtime: Client['runtime'], onRequest: () => void) {
+  /** @param onTraffic - called when a connection or a request arrives, and when a request has been answered */
+  constructor(server: NodeServer, runtime: Client['runtime'], onTraffic: () => void) {
     this.#server = server;
     this.#runtime = runtime;
-    this.#onRequest = onRequest;
+    this.#onTraffic = onTraffic;
     // A listener would change how Node answers, and libraries such as socket.io remove the listeners that they find.
     const emit = server.emit.bind(server) as (event: string, ...args: unknown[]) => boolean;
     server.emit = ((event: string, ...args: unknown[]): boolean => {
@@ -133,14 +133,15 @@ export class Requests {
 
   #add(connection: object, exchange: Exchange): void {
     this.#open.set(connection, exchange);
-    this.#onRequest();
+    this.#onTraffic();
     const output = exchange.response ?? exchange.stream;
-    output?.on('finish', this.#onRequest);
+    output?.on('finish', this.#onTraffic);
   }
 
   #addSocket(socket: Socket): void {
     if (this.#sockets.has(socket)) return;
     this.#sockets.add(socket);
+    this.#onTraffic();
     // A pipelined response gets no event if the connection ends before its turn.
     socket.once('close', () => {
       this.#sockets.delete(socket);

@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { createServer, type RequestListener, type Server } from 'node:http';
 import http2 from 'node:http2';
-import { type AddressInfo, connect as dial } from 'node:net';
+import { type AddressInfo, createServer as createTcpServer, connect as dial } from 'node:net';
 import { setImmediate } from 'node:timers/promises';
 import { dashboard } from '@conclave/dashboard';
 import { type RegisterServerOptions, registerServer } from '@conclave/frameworks';
@@ -185,6 +185,15 @@ describe('a server whose client is closed', () => {
     await fetch(origin);
     expect(warnings.all).toMatchObject([{ code: 'CONCLAVE_CLIENT_CLOSED', message: expect.stringContaining('const') }]);
     await close();
+  });
+
+  test('warns at a connection if it is a plain TCP server', async () => {
+    using warnings = captureWarnings();
+    const server = createTcpServer((socket) => socket.end()).listen(0, '127.0.0.1');
+    await using _ = await registerServer(client, 'cart', server, { drainMs: 0, handleSignals: false });
+    await client.close();
+    await once(dial(portOf(server), '127.0.0.1').resume(), 'close');
+    expect(warnings.all).toMatchObject([{ code: 'CONCLAVE_CLIENT_CLOSED' }]);
   });
 
   test('warns when it answers a request that had arrived before', async () => {
