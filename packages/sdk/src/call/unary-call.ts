@@ -34,6 +34,7 @@ export class UnaryCall<Result> implements FlightListener, Waiter, TokenWaiter {
   /** Created at the first failure. */
   #retries: Retries | undefined;
   #stopListening: (() => void) | undefined;
+  #onSettled: (() => void) | undefined;
   /** Start of the call, for the metrics. Undefined without metrics, and for a call that never started. */
   #startedAt: number | undefined;
 
@@ -72,6 +73,12 @@ export class UnaryCall<Result> implements FlightListener, Waiter, TokenWaiter {
     this.#state.flight.drop();
     this.#request.chain?.fail(StatusCode.CANCELLED, 'the member did not respond');
     this.#send(endpoint, undefined);
+  }
+
+  /** Sets the one listener for the end of the call. It replaces `finally`, whose further promises would slow down each write. */
+  whenSettled(listener: () => void): void {
+    if (this.#state === settled) listener();
+    else this.#onSettled = listener;
   }
 
   /** Ends the pause before the next attempt. */
@@ -226,6 +233,7 @@ export class UnaryCall<Result> implements FlightListener, Waiter, TokenWaiter {
   #settle(error: ConclaveError | undefined): void {
     this.#enter(settled);
     this.#stopListening?.();
+    this.#onSettled?.();
     if (this.#startedAt !== undefined) this.#host.meter?.callEnded(this.#request.procedure.path, error?.code ?? 'ok', this.#startedAt);
     this.#request.chain?.end(error);
   }

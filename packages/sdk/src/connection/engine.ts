@@ -1,4 +1,4 @@
-import { type Call, Overdue, type Runtime, type Transport, timerMaxMs, typeOf } from '@conclave/wire';
+import { Overdue, type Runtime, type Transport, timerMaxMs, typeOf } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
 import { HedgeBudget } from '../call/hedge-budget.ts';
 import { callMember, type OnMemberResponse } from '../call/member-call.ts';
@@ -130,7 +130,7 @@ export class Engine implements CallHost {
     options: CopyOptions | undefined,
     resolve: (result: Result) => void,
     reject: (error: ConclaveError) => void,
-  ): Call {
+  ): UnaryCall<Result> {
     const call = new UnaryCall(new Outgoing(this, procedure, request, context, options), resolve, reject);
     call.start();
     return call;

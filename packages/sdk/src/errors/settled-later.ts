@@ -5,30 +5,20 @@ import { withCaller } from './with-caller.ts';
  *
  * V8 knows the caller only within a promise step that leads to the awaited promise, so a rejection takes an extra step. Resolving
  * does not.
- *
- * @param onSettled - replaces `finally`, whose further promises would slow down each call
  */
-export function settledLater<T>(
-  begin: (resolve: (value: T) => void, reject: (error: unknown) => void) => void,
-  onSettled?: () => void,
-): Promise<T> {
+export function settledLater<T>(begin: (resolve: (value: T) => void, reject: (error: unknown) => void) => void): Promise<T> {
   return new Promise<T>((resolve) => {
-    const settle = (result: T | Promise<T>): void => {
-      resolve(result);
-      onSettled?.();
-    };
     try {
-      begin(settle, (error) => {
+      begin(resolve, (error) => {
         const started = Promise.withResolvers<void>();
         const failing = started.promise.then(function fail(): never {
           throw withCaller(error, placeOf(fail));
         });
         // In this order: the step must lead to the awaited promise before it fails.
-        settle(failing);
+        resolve(failing);
         started.resolve();
       });
     } catch (error) {
-      onSettled?.();
       // An invalid argument may be detected so deep that V8's ten stack frames do not reach the caller.
       throw withCaller(error, placeOf(settledLater));
     }

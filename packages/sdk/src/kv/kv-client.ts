@@ -52,12 +52,12 @@ export class KvClient {
 
   put(key: Key, value: Value, options: (PutOptions & WriteOptions) | undefined): Promise<PutResult> {
     if (hasOnce(options)) return this.#putOnce(key, value, options).finally(this.#source.addWrite('a put', key));
-    const endWrite = this.#source.addWrite('a put', key);
     // This promise is the only one created for a call. An error thrown in the executor rejects it.
     return settledLater((resolve, reject) => {
       noteNamedLease(this.#engine, options);
-      this.#engine.start(putProcedure, toPutRequest(this.#prefix, key, value, options), this.#prefix, options, resolve, reject);
-    }, endWrite);
+      const request = toPutRequest(this.#prefix, key, value, options);
+      this.#engine.start(putProcedure, request, this.#prefix, options, resolve, reject).whenSettled(this.#source.addWrite('a put', key));
+    });
   }
 
   get(key: Key, options: (GetOptions & RequestOptions) | undefined): Promise<KeyValue | undefined> {
@@ -74,10 +74,12 @@ export class KvClient {
 
   delete(target: Target, options: (DeleteOptions & WriteOptions) | undefined): Promise<DeleteResult> {
     if (hasOnce(options)) return this.#deleteOnce(target, options).finally(this.#source.addWrite('a delete', target));
-    const endWrite = this.#source.addWrite('a delete', target);
     return settledLater((resolve, reject) => {
-      this.#engine.start(deleteProcedure, toDeleteRequest(this.#prefix, target, options), this.#prefix, options, resolve, reject);
-    }, endWrite);
+      const request = toDeleteRequest(this.#prefix, target, options);
+      this.#engine
+        .start(deleteProcedure, request, this.#prefix, options, resolve, reject)
+        .whenSettled(this.#source.addWrite('a delete', target));
+    });
   }
 
   compact(revision: Integer, options: (CompactOptions & RequestOptions) | undefined): Promise<void> {

@@ -202,11 +202,9 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
   }
 
   #send(options: RequestOptions | undefined): Promise<TxnResult<Success, Failure>> {
-    const { success, failure } = this.#parts;
-    const mayWrite = this.#once !== undefined || !isReadOnly(success) || !isReadOnly(failure);
-    const endWrite = mayWrite ? this.#source.addWrite('a transaction') : undefined;
     return settledLater((resolve, reject) => {
       commitOptions.check(options);
+      const { success, failure } = this.#parts;
       const request = toTxnRequest(this.#prefix, this.#parts);
       noteNamedLeases(this.#source.engine, success);
       noteNamedLeases(this.#source.engine, failure);
@@ -216,11 +214,14 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
       if (this.#once !== undefined) {
         const marker = new OnceMarker(this.#prefix, this.#once.id, request);
         const { ttlSeconds } = this.#once;
-        this.#source.commitOnce(marker, ttlSeconds, options).then((response) => settle(writeTxn.result(response, context)), reject);
+        const committed = this.#source.commitOnce(marker, ttlSeconds, options).finally(this.#source.addWrite('a transaction'));
+        committed.then((response) => settle(writeTxn.result(response, context)), reject);
         return;
       }
-      this.#source.engine.start(mayWrite ? writeTxn : readTxn, request, context, options, settle, reject);
-    }, endWrite);
+      const procedure = isReadOnly(success) && isReadOnly(failure) ? readTxn : writeTxn;
+      const call = this.#source.engine.start(procedure, request, context, options, settle, reject);
+      if (procedure === writeTxn) call.whenSettled(this.#source.addWrite('a transaction'));
+    });
   }
 
   #with<Then extends readonly Operation[], Else extends readonly Operation[]>(parts: TxnParts<Then, Else>): Txn<Then, Else> {
@@ -273,13 +274,12 @@ const writeTxn = procedure(KV.methods.txn, {
 
 const readTxn = { ...writeTxn, isRepeatable: true };
 
-/** Runs before the operations are checked. */
 function isReadOnly(operations: readonly Operation[]): boolean {
   return operations.every(
     (operation) =>
-      operation?.kind === 'get' ||
-      operation?.kind === 'list' ||
-      (operation?.kind === 'txn' && isReadOnly(operation.success) && isReadOnly(operation.failure)),
+      operation.kind === 'get' ||
+      operation.kind === 'list' ||
+      (operation.kind === 'txn' && isReadOnly(operation.success) && isReadOnly(operation.failure)),
   );
 }
 
