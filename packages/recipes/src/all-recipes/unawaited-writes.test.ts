@@ -131,7 +131,7 @@ test('the drain does not wait for reads', async () => {
 });
 
 const schema: StandardSchemaV1 = { '~standard': { version: 1, vendor: 'test', validate: (value) => ({ value }) } };
-const nothing = (): void => undefined;
+const nothing = async (): Promise<void> => {};
 
 test.for<[string, (client: Client) => Promise<unknown>]>([
   ['a session', async (client) => (await client.session()).hold('cart', 'here')],

@@ -1,7 +1,7 @@
 // Tests that `call` repeats only a request that has not reached its instance, with real HTTP clients.
 import { once } from 'node:events';
 import { createServer, get, type RequestListener } from 'node:http';
-import { createServer as createHttp2Server } from 'node:http2';
+import { createServer as createHttp2Server, type ServerHttp2Stream } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { discover } from '@conclave/recipes';
 import { freePort } from '@conclave/testkit';
@@ -67,7 +67,7 @@ describe.each<[string, (url: URL) => Promise<unknown>]>([
 /** Starts a server that counts its requests. Returns its port. */
 async function counting(isGrpc: boolean, onRequest: () => void): Promise<number> {
   const server = isGrpc
-    ? createHttp2Server().on('stream', (stream) => {
+    ? createHttp2Server().on('stream', (stream: ServerHttp2Stream) => {
         onRequest();
         stream.resume().respond({ 'content-type': 'application/grpc' }, { waitForTrailers: true });
         stream.on('wantTrailers', () => stream.sendTrailers({ 'grpc-status': '0' })).end(Buffer.alloc(5));

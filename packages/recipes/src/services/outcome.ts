@@ -61,7 +61,8 @@ export interface ConnectFailure {
  */
 export function connectFailuresIn(error: unknown, hosts: WeakMap<object, string>, outerHost?: string): readonly ConnectFailure[] {
   if (!isFailure(error)) return [];
-  const { code, syscall, hostname, address, port, details, cause, errors } = error;
+  const { code, syscall, hostname, address, details, cause, errors } = error;
+  const port = typeof error.port === 'number' ? String(error.port) : undefined;
   const host = hosts.get(error) ?? outerHost ?? (typeof hostname === 'string' ? hostOf(hostname) : undefined);
   // `fetch` and axios report the original error as the cause.
   const original = cause === error ? [] : connectFailuresIn(cause, hosts, host);
@@ -73,9 +74,9 @@ export function connectFailuresIn(error: unknown, hosts: WeakMap<object, string>
   }
   if (code === grpcUnavailable) return grpcFailuresIn(String(details));
   if (!(connectCodes.includes(code) || code === 'UND_ERR_CONNECT_TIMEOUT' || syscall === 'connect')) return [];
-  if (typeof address !== 'string') return [{ host, port: port?.toString() }];
+  if (typeof address !== 'string') return [{ host, port }];
   // The address of a Unix socket is its path, and the host of such a request means nothing.
-  return port === undefined ? [{}] : [{ host, ip: hostOf(address), port: String(port) }];
+  return port === undefined ? [{}] : [{ host, ip: hostOf(address), port }];
 }
 
 /** grpc-js has the last error of the channel only in its text. */
