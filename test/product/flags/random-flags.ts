@@ -251,7 +251,7 @@ export function spelledOut(context: FlagContext | undefined): FlagContext | unde
     ...Object.getPrototypeOf(context),
     ...(plain(context) as object),
     ...(id !== undefined && { id }),
-    ...(isNumeric && { targetingKey: `${targetingKey}` }),
+    ...(isNumeric && { targetingKey: `${targetingKey as number}` }),
   };
 }
 

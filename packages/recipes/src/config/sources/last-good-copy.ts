@@ -90,8 +90,8 @@ export class LastGoodCopy {
   }
 
   /** Reason why the copy cannot be read now, if that may pass. */
-  get outage(): unknown {
-    return isRetryable(this.#watch?.error) ? this.#watch?.error : undefined;
+  get outage(): Error | undefined {
+    return isRetryable(this.#watch?.error) ? (this.#watch?.error as Error) : undefined;
   }
 
   /** Resolves with the copy, and begins to watch it. Never rejects. */

@@ -7,7 +7,7 @@ import { valueChange } from '../../core/journal/edit-summary.ts';
 import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } from '../../core/journal/history.ts';
 import { type Authorship, authorshipRules, journalRoot } from '../../core/journal/journal.ts';
 import { adopt, type ManualChange, manualChanges } from '../../core/journal/manual-changes.ts';
-import { assertKeptAsJson, isTooDeep, parseJson } from '../../core/json-text.ts';
+import { assertKeptAsJson } from '../../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../../core/options.ts';
 import type { FlagType, PlainFlag } from '../definition/declaration.ts';
@@ -23,6 +23,7 @@ import { assertNoBareWords, type FlagContent, fromKilled, type ParsedFlagFile, s
 import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
 import { isRollout, keepingBucketsOf, withPercent } from './rollout.ts';
 import { expanded, isPlain, upgraded } from './short-form.ts';
+import { contentOf, tryParse } from './stored-content.ts';
 
 export interface FlagEditOptions {
   /** Rejects with `conflict` if the flag was changed or killed after this revision, such as that in the list. Default: no check. */
@@ -608,17 +609,6 @@ export async function assertFits(
   }
 }
 
-/** Parses all flags and evaluators. Leaves out invalid JSON, which the compiler reports. */
-export function contentOf(layout: FlagLayout, texts: Iterable<readonly [string, string | undefined]>): FlagContent {
-  const content = { flag: new Map<string, unknown>(), evaluator: new Map<string, unknown>() };
-  for (const [key, text] of texts) {
-    const [kind, name = ''] = (key.startsWith(layout.home) && layout.parse(key)) || [];
-    const value = kind === undefined || kind === 'kill' ? undefined : tryParse(text);
-    if (value !== undefined && name !== '') content[kind as 'flag'].set(name, value);
-  }
-  return content;
-}
-
 function isSame(one: string, other: string): boolean {
   const flag = tryParse(one);
   return flag !== undefined && isDeepStrictEqual(upgraded(flag), upgraded(tryParse(other)));
@@ -626,15 +616,6 @@ function isSame(one: string, other: string): boolean {
 
 function parsed({ keys }: Snapshot, key: string): JsonValue | undefined {
   return tryParse(keys.get(key)?.value);
-}
-
-function tryParse(text: string | undefined): JsonValue | undefined {
-  try {
-    return text === undefined || isTooDeep(text) ? undefined : fromStored(parseJson(text) as JsonValue);
-  } catch {
-    // The caller treats the key as missing.
-    return undefined;
-  }
 }
 
 function toJson(what: string, value: unknown): string {

@@ -5,10 +5,10 @@ import type { FlagContext, FlagDefinition } from '../definition/flag-definition.
 import type { FlagSet } from '../evaluation/flag-set.ts';
 import type { FlagLayout } from '../layout.ts';
 import { audienceOf, audienceWithout, isOffForAll, withPlainValue, withTexts } from './audience.ts';
-import { contentOf } from './flag-editor.ts';
 import { asKilled, type FlagFile, toFlagFile } from './flag-file.ts';
 import { type FlagRule, rulesOf } from './flag-rules.ts';
 import { percentOf, percentScopeOf } from './rollout.ts';
+import { contentOf } from './stored-content.ts';
 
 /** Flag as it is stored. A killed name is listed even if its flag is removed, without `definition` and `invalidText`. */
 export interface FlagInfo {

@@ -22,7 +22,6 @@ import type { PlainFlag } from '../../flags/definition/declaration.ts';
 import type { FlagContext, FlagDefinition } from '../../flags/definition/flag-definition.ts';
 import {
   assertFits,
-  contentOf,
   editRules,
   type FlagEditOptions,
   FlagEditor,
@@ -36,6 +35,7 @@ import { type FlagFile, readFlagFile, toShortFile, toYaml } from '../../flags/ed
 import { exportOf, type FlagExport, type FlagInfo, flagsIn } from '../../flags/editing/flag-info.ts';
 import type { FlagRule } from '../../flags/editing/flag-rules.ts';
 import type { ShortFlag } from '../../flags/editing/short-form.ts';
+import { contentOf } from '../../flags/editing/stored-content.ts';
 import { FlagCompiler } from '../../flags/evaluation/flag-compiler.ts';
 import type { FlagRollBackOptions } from '../../flags/flags.ts';
 import { FlagLayout, flagsRoot, placeOf, reportsRoot } from '../../flags/layout.ts';
