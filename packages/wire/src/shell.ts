@@ -21,12 +21,15 @@ export function checkingPipes(line: string, subject: string): { readonly line: s
 }
 
 /**
- * Returns whether a pipe stands after `!` or in a condition, where its failure can make the line succeed. Skips `$(…)`, which is used
- * for its output.
+ * Returns whether a pipe stands where its failure can make the line succeed: after `!`, in a condition, before `&& exit 1`, or
+ * before a test of `$?`. Skips `$(…)`, which is used for its output.
  */
 export function hasPipeInCondition(line: string): boolean {
   let bare = line.replace(/\\\n/g, '').replace(/\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\{[^}]*\}|[<>][&|]|&>|(?<!\S)#.*?$/gms, '_');
   while (/\$\([^()]*\)/.test(bare)) bare = bare.replace(/\$\([^()]*\)/g, '_');
+  const afterPipe = /(?<!\|)\|(?!\|)(.*)/s.exec(bare)?.[1];
+  const failsOnSuccess = /&&\s*(?:[{(][^})]*?|[^|;\n]*?)\b(?:exit [1-9]|false\b)/;
+  if (afterPipe !== undefined && (failsOnSuccess.test(afterPipe) || /(?<!exit "?)\$\?/.test(line))) return true;
   /** Open groups, conditions and negations, innermost last. */
   const open: string[] = [];
   let isCommandNext = true;

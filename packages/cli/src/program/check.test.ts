@@ -14,6 +14,9 @@ describe.skipIf(process.platform === 'win32')('a check', () => {
     'if cat log | grep -q ERROR; then exit 1; fi',
     'if false; then true; elif true && cat log | grep -q ERROR; then exit 1; fi',
     'for log in a b; do if cat $log | grep -q ERROR; then exit 1; fi; done',
+    'cat log | grep -q ERROR && exit 1 || exit 0',
+    'cat log | grep -q ERROR && { echo errors; exit 1; }; true',
+    'cat log | grep -q ERROR; [ "$?" -ne 0 ]',
     'while cat log | grep -q ERROR; do exit 1; done',
   ])('is refused if a failure in its pipe would let it pass: %j', (line) => {
     expect(() => new Check(line, process.env)).toThrow(/has a pipe after ! or in a condition/);
@@ -33,6 +36,10 @@ describe.skipIf(process.platform === 'win32')('a check', () => {
     'echo a | while read line; do echo $line | cat; done',
     "echo INFO | awk '/ERROR/ { found = 1 } END { exit found }'",
     'true # if a | b',
+    'echo up | grep -c up && echo fine || exit 1',
+    'echo up | grep -c up && exit 0; exit 1',
+    'echo up | grep -c up; exit $?',
+    'false; test $? = 1',
   ])('passes with %j', async (line) => {
     await expect(run(line)).resolves.toBeUndefined();
   });
