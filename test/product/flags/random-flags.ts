@@ -208,7 +208,7 @@ export function randomContexts(isWild: boolean): fc.Arbitrary<FlagContext | unde
   const odd = of(undefined, Number.NaN, -0, Number.POSITIVE_INFINITY, new Date(0), [], {}, ['a'], [[1]], Object.create(null));
   const value = mostly(scalar, odd);
   // Only at the end of a path, because `missing` does not convert what it passes through. An id keeps its bucket, which no text has.
-  const converted = isWild ? value : mostly(value, of(42n, new Set(['a'])));
+  const converted = isWild ? value : mostly(value, of(new Set(['a'])));
   const inheriting = (own: object): object => Object.assign(Object.create({ inherited: 'a', x: 'b', targetingKey: 'heir' }), own);
   const sparse = (fields: Record<string, Any>): Any => {
     const absent = Symbol('absent');
@@ -235,10 +235,9 @@ export function randomContexts(isWild: boolean): fc.Arbitrary<FlagContext | unde
   return fc.oneof({ arbitrary: context, weight: 20 }, of(undefined, {})) as fc.Arbitrary<FlagContext | undefined>;
 }
 
-/** Returns a context in the form that flagd-core and 0.9.0 read as we read the given one: without inheritance, bigints and Sets. */
+/** Returns a context in the form that flagd-core and 0.9.0 read as we read the given one: without inheritance and Sets. */
 export function spelledOut(context: FlagContext | undefined): FlagContext | undefined {
   const plain = (value: unknown): unknown => {
-    if (typeof value === 'bigint') return `${value}`;
     if (Array.isArray(value) || value instanceof Set) return Array.from(value, plain);
     if (typeof value !== 'object' || value === null || value instanceof Date) return value;
     const fields = Object.entries(value).map(([name, part]) => [name, plain(part)]);

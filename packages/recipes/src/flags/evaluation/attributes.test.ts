@@ -72,6 +72,8 @@ test.each<[string, (plan: string) => object]>([
 test.each<[string, JsonValue, object]>([
   ['a bigint as text', { in: [{ var: 'id' }, ['42']] }, { id: 42n }],
   ['a bigint beside a number', { '>': [{ var: 'id' }, 7] }, { id: 42n }],
+  ['two bigints by their size', { '<': [{ var: 'used' }, { var: 'quota' }] }, { used: 9n, quota: 10n }],
+  ['the bigint 0 as false', { '!': { var: 'credits' } }, { credits: 0n }],
   ['the length of a Set', { '==': [{ var: 'roles.length' }, 1] }, { roles: new Set(['admin']) }],
   ['a part of an object that is text in JSON', { '==': [{ var: 'url.host' }, 'shop.example'] }, { url: new URL('https://shop.example') }],
   [

@@ -15,9 +15,9 @@ export { Subject } from './operators.ts';
 /**
  * Place within a rule. `logic` is the rule itself, and what only {@link logical} operators enclose. `item` is within an operator that gives
  * its inner rule other data than the context, such as `some`. The result at an `id` goes to the hash of `fractional`, and that at an
- * `id-part` is joined into such an id. Any other place is a `value`.
+ * `id-part` is joined into such an id. An `amount` is compared by its size. Any other place is a `value`.
  */
-type Scope = 'logic' | 'value' | 'item' | 'id' | 'id-part';
+type Scope = 'logic' | 'value' | 'item' | 'id' | 'id-part' | 'amount';
 
 /** The members of the engine's state that an operator needs while it is compiled. */
 interface Building {
@@ -35,7 +35,9 @@ const iterators: ReadonlySet<string> = new Set(['all', 'every', 'filter', 'map',
 const chains: ReadonlySet<string> = new Set(['pipe', 'try']);
 /** Converts an attribute for its place. An id stays as it was passed, so that it keeps its bucket. */
 const conversions: Readonly<Record<Scope, (given: unknown) => unknown>> = {
-  logic: plainOf,
+  // As text, 0n would be true, and 9n would be more than 10n.
+  logic: (given) => (typeof given === 'bigint' ? given : plainOf(given)),
+  amount: (given) => (typeof given === 'bigint' ? Number(given) : plainOf(given)),
   value: plainOf,
   item: plainOf,
   id: (given) => given,
@@ -307,8 +309,9 @@ export class CompiledRule {
 function scopeOfArgument(operator: string, outer: Scope, { at, count }: { readonly at: number; readonly count: number }): Scope {
   if (outer === 'item' || (at === 1 && iterators.has(operator)) || (at > 0 && chains.has(operator))) return 'item';
   if (operator === 'fractional') return at === 0 ? 'id' : 'value';
+  if (/^[<>]=?$/.test(operator)) return 'amount';
   if (outer === 'logic') return logical.has(operator) ? outer : 'value';
-  if (outer === 'value') return outer;
+  if (outer === 'value' || outer === 'amount') return 'value';
   if (operator === 'cat') return 'id-part';
   const isLast = at === count - 1;
   const isResult =
