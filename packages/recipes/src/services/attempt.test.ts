@@ -1,4 +1,5 @@
 // Tests that `call` repeats only a request that has not reached its instance, with real HTTP clients.
+import { AsyncResource } from 'node:async_hooks';
 import { once } from 'node:events';
 import { createServer, get, type RequestListener } from 'node:http';
 import { createServer as createHttp2Server, type ServerHttp2Stream } from 'node:http2';
@@ -48,6 +49,22 @@ describe.each<[string, (url: URL) => Promise<unknown>]>([
       return address;
     };
     await expect(order([await instance(), await instance()])).rejects.toThrow();
+    expect(booked).toBe(1);
+  });
+
+  test('an order is not repeated if a limiter has sent it in the context of another caller', async () => {
+    let booked = 0;
+    const instance = async (): Promise<{ address: string }> => {
+      const { server, address } = await listen((_request, response) => {
+        booked++;
+        server.close();
+        response.writeHead(303, { location: '/orders/1', connection: 'close' }).end();
+      });
+      return { address };
+    };
+    const limited = AsyncResource.bind(send);
+    await using shop = await discover(undefined, 'shop', { fixed: [await instance(), await instance()] });
+    await expect(shop.call(({ address }) => limited(new URL(`http://${address}/orders`)))).rejects.toThrow();
     expect(booked).toBe(1);
   });
 

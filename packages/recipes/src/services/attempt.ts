@@ -14,6 +14,11 @@ import { type ConnectFailure, connectFailuresIn } from './outcome.ts';
 /** Returns whether a request was sent, or is about to be. One that still waits for the unreachable instance counts as unsent. */
 type MayBeSent = (instance: Place) => boolean;
 
+interface Noted {
+  readonly request: object;
+  readonly mayBeSent: MayBeSent;
+}
+
 type UndiciRequest = { readonly origin: unknown };
 
 /** Error code REFUSED_STREAM of HTTP/2. */
@@ -24,11 +29,13 @@ const current = new AsyncLocalStorage<Attempt>();
 const fates = new WeakMap<object, 'sent' | 'unsent'>();
 /** Hosts that failed requests were meant for, by their errors. These have only the IP address of a name. */
 const hostsOfErrors = new WeakMap<object, string>();
+/** HTTP requests that have failed, by their errors. */
+const requestsOfErrors = new WeakMap<object, WeakSet<object>>();
 let isSubscribed = false;
 
 /** One run of the function of `call`. */
 export class Attempt {
-  #requests: MayBeSent[] | undefined = [];
+  #requests: Noted[] | undefined = [];
   /** Attempt whose function has made this call. */
   #outer = current.getStore();
 
@@ -37,7 +44,7 @@ export class Attempt {
     return current.run(this, fn);
   }
 
-  note(request: MayBeSent): void {
+  note(request: Noted): void {
     this.#requests?.push(request);
     this.#outer?.note(request);
   }
@@ -54,35 +61,49 @@ export class Attempt {
     if (failures.length === 0) return false;
     const instance = placeOf(address);
     for (const failure of failures) if (!(await isAt(failure, instance))) return false;
-    return this.#requests?.some((mayBeSent) => mayBeSent(instance)) === false;
+    const requests = this.#requests;
+    // A limiter may have made the request in the context of another caller, so what came before it is unknown.
+    if (requests === undefined || failedRequestsIn(error).some((failed) => !requests.some(({ request }) => failed.has(request))))
+      return false;
+    return !requests.some(({ mayBeSent }) => mayBeSent(instance));
   }
 }
 
 function subscribeToRequests(): void {
   isSubscribed = true;
-  const note = (request: MayBeSent): void => current.getStore()?.note(request);
+  const note = (request: object, mayBeSent: MayBeSent): void => current.getStore()?.note({ request, mayBeSent });
+  const noteError = (request: object, error: unknown, host: string): void => {
+    hostsOfErrors.set(Object(error), host);
+    requestsOfErrors.getOrInsertComputed(Object(error), () => new WeakSet()).add(request);
+  };
 
   on<{ request: UndiciRequest }>('undici:request:create', ({ request }) =>
-    note((instance) => (fates.has(request) ? fates.get(request) === 'sent' : !isOrigin(String(request.origin), instance))),
+    note(request, (instance) => (fates.has(request) ? fates.get(request) === 'sent' : !isOrigin(String(request.origin), instance))),
   );
   on<{ request: UndiciRequest }>('undici:client:sendHeaders', ({ request }) => fates.set(request, 'sent'));
   on<{ request: UndiciRequest; error: unknown }>('undici:request:error', ({ request, error }) => {
     if (!fates.has(request)) fates.set(request, 'unsent');
-    hostsOfErrors.set(Object(error), placeOf(String(request.origin)).host);
+    noteError(request, error, placeOf(String(request.origin)).host);
   });
 
   on<{ request: ClientRequest }>('http.client.request.created', ({ request }) =>
-    note((instance) => !fates.has(request) && !(request.socket?.connecting && isOrigin(originOf(request), instance))),
+    note(request, (instance) => !fates.has(request) && !(request.socket?.connecting && isOrigin(originOf(request), instance))),
   );
   on<{ request: ClientRequest; error: unknown }>('http.client.request.error', ({ request, error }) => {
     if (connectFailuresIn(error, hostsOfErrors).length > 0) fates.set(request, 'unsent');
-    hostsOfErrors.set(Object(error), hostOf(request.host));
+    noteError(request, error, hostOf(request.host));
   });
 
   // A server that is shutting down refuses streams without processing them (RFC 9113, 8.7).
   on<{ stream: ClientHttp2Stream }>('http2.client.stream.created', ({ stream }) =>
-    note(() => !(stream.pending && stream.destroyed) && stream.rstCode !== refusedStreamCode),
+    note(stream, () => !(stream.pending && stream.destroyed) && stream.rstCode !== refusedStreamCode),
   );
+}
+
+/** Returns the HTTP requests that have failed with an error or with its cause, where `fetch` and axios report it. */
+function failedRequestsIn(error: unknown): readonly WeakSet<object>[] {
+  const { cause } = Object(error);
+  return [error, cause, Object(cause).cause].flatMap((one) => requestsOfErrors.get(one) ?? []);
 }
 
 function on<Message>(channel: string, listener: (message: Message) => void): void {
