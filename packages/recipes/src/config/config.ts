@@ -1,6 +1,7 @@
 import { ConclaveError, type Feed, type Namespace } from '@conclave/sdk';
 import { Gate, type LiveValue, withCaller } from '@conclave/sdk/internal';
 import { type RevisionLike, toRevision } from '../core/arguments.ts';
+import { writtenBeforeDrained } from '../core/closing.ts';
 import { type Authorship, authorshipRules } from '../core/journal/journal.ts';
 import { assertKeptAsJson, withDigits } from '../core/json-text.ts';
 import type { KeyStore, Writes } from '../core/key-store.ts';
@@ -291,7 +292,12 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
     return this.close();
   }
 
-  async #write({ plan, seen, isExact, layer, action, by, reason }: Change): Promise<bigint> {
+  #write(change: Change): Promise<bigint> {
+    // A change reads first, so the client would count it too late.
+    return writtenBeforeDrained(this.#init.feeds, 'a change of the settings', this.#writeChecked(change));
+  }
+
+  async #writeChecked({ plan, seen, isExact, layer, action, by, reason }: Change): Promise<bigint> {
     const { store, layout, follower, client, validator, runtime, active } = this.#init;
     const place = layout.placeOf(layer);
     /** Result if there is nothing to write. */

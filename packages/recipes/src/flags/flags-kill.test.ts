@@ -1,10 +1,11 @@
 // Tests of what each reader gets from a killed flag.
-import { flags } from '@conclave/recipes';
+import { config, flags } from '@conclave/recipes';
 import { ofrepHandler } from '@conclave/recipes/ofrep';
 import { toProvider } from '@conclave/recipes/openfeature';
 import { operations } from '@conclave/recipes/operations';
 import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
+import { z } from 'zod';
 
 test.for(['valid', 'removed', 'invalid'])('a killed boolean flag that is %s is false for every reader', async (kind) => {
   await using c = await cluster({ size: 1 });
@@ -54,4 +55,16 @@ test('a missing flag can be killed only if an application has reported it as a b
   await c.run(shop.kill('risky'));
   expect(shop.value('risky')).toBe(false);
   for (const name of ['size', 'riksy']) await expect(c.run(shop.kill(name))).rejects.toMatchObject({ code: 'invalid-argument' });
+});
+
+test('a drain waits for changes of flags and settings that nobody awaits', async () => {
+  await using c = await cluster({ size: 1, delayMs: [20, 20] });
+  const client = await c.client();
+  const shop = await c.run(flags(client, 'shop'));
+  const settings = await c.run(config(client, 'cart', { schema: z.object({ limit: z.number().default(1) }) }));
+  await c.run(shop.set('risky', true));
+  const changes = Promise.all([shop.kill('risky'), shop.set('size', 2), settings.write('limit', 2, { layer: 'service' })]);
+  await c.run(client.drain());
+  await client.close();
+  await expect(changes).resolves.toHaveLength(3);
 });

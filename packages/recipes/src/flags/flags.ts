@@ -2,6 +2,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { ConclaveError, type Feed, type JsonValue, type Namespace } from '@conclave/sdk';
 import { Gate, type LiveValue, withCaller } from '@conclave/sdk/internal';
 import { assertName, type RevisionLike } from '../core/arguments.ts';
+import { writtenBeforeDrained } from '../core/closing.ts';
 import type { Authorship } from '../core/journal/journal.ts';
 import type { StoredKey } from '../core/key-store.ts';
 import { aFunction, aRevision, assertValue, OptionTable, rule } from '../core/options.ts';
@@ -406,11 +407,24 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
     options: Options | undefined,
     write: (options: Options) => Promise<bigint>,
   ): Promise<bigint> {
-    return this.#writing.pass(() => this.#writeNow(table, options, write));
+    return this.#counted(this.#writing.pass(() => this.#write(table, options, write)));
+  }
+
+  #writeNow<Options extends Authorship>(
+    table: OptionTable<Options>,
+    options: Options | undefined,
+    write: (options: Options) => Promise<bigint>,
+  ): Promise<bigint> {
+    return this.#counted(this.#write(table, options, write));
+  }
+
+  /** A change reads first, so the client would count it too late. */
+  #counted(change: Promise<bigint>): Promise<bigint> {
+    return writtenBeforeDrained(this.#init.client, `a change of the flags of ${this.project}`, change);
   }
 
   /** Writes, and waits until the change is in use. */
-  async #writeNow<Options extends Authorship>(
+  async #write<Options extends Authorship>(
     table: OptionTable<Options>,
     options: Options | undefined,
     write: (options: Options) => Promise<bigint>,
