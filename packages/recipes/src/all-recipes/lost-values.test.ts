@@ -66,7 +66,10 @@ class Weight {
 class Filter {
   declare color?: string;
   colorOrDefault(): string {
-    return this.color ?? '#fff';
+    return this.color ?? 'see #fff';
+  }
+  get isEmpty(): boolean {
+    return Object.keys(this).length === 0;
   }
 }
 

@@ -61,12 +61,13 @@ function lossIn(given: unknown, isConverted = false): Loss | undefined {
   return undefined;
 }
 
-/** Returns whether a class of the instance has a getter or a private name. Only its source shows the latter. */
+/** Returns whether a class of the instance uses a private name, or has a getter that reads a WeakMap or a symbol. */
 function hasPrivateState(instance: object): boolean {
   const prototype = Object.getPrototypeOf(instance);
   if (Object.getPrototypeOf(prototype) === null) return false;
-  const hasGetter = Object.values(Object.getOwnPropertyDescriptors(prototype)).some(({ get }) => get !== undefined);
-  return hasGetter || /[\s.;{]#[\p{ID_Start}_$]/u.test(String(prototype.constructor)) || hasPrivateState(prototype);
+  const readsHidden = ({ get }: PropertyDescriptor): boolean => /(?:\.get|private\w*)\(this\b|this\[/i.test(String(get));
+  const hasGetter = Object.values(Object.getOwnPropertyDescriptors(prototype)).some(readsHidden);
+  return hasGetter || /this\.#[\p{ID_Start}_$]/u.test(String(prototype.constructor)) || hasPrivateState(prototype);
 }
 
 function lost(kind: string): Loss {
