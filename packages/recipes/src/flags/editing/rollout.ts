@@ -41,10 +41,7 @@ export interface RolloutOptions {
 }
 
 const rolloutTable = new OptionTable<RolloutOptions>('rollout', {
-  users: rule(
-    "a list of texts, such as ['ada'], because a targetingKey is text",
-    (value) => Array.isArray(value) && value.every((user) => typeof user === 'string'),
-  ),
+  users: rule("a list of texts, such as ['ada', '7']", (value) => Array.isArray(value) && value.every((user) => typeof user === 'string')),
   when: anything,
   percent: anything,
   splitBy: rule('the name of an attribute', (value) => typeof value === 'string' && value !== ''),
