@@ -293,8 +293,10 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
   }
 
   #write(change: Change): Promise<bigint> {
+    const { client } = this.#init;
+    const written = this.#writeChecked(change);
     // A change reads first, so the client would count it too late.
-    return writtenBeforeDrained(this.#init.feeds, 'a change of the settings', this.#writeChecked(change));
+    return client === undefined ? written : writtenBeforeDrained(client, 'a change of the settings', written);
   }
 
   async #writeChecked({ plan, seen, isExact, layer, action, by, reason }: Change): Promise<bigint> {
