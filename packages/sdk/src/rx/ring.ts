@@ -24,15 +24,13 @@ export function watchFeed(hub: WatchHub, prefix: KeyPrefix, target: Target, opti
   const plan: WatchPlan = {
     hub,
     prefix,
-    spec: {
-      key,
-      rangeEnd,
-      prevKv: options.prevKv ?? false,
-      ignore: options.ignore,
-      progressNotify: options.progressNotify ?? false,
-      fragment: options.fragment ?? true,
-      skipsProgress: options.skipsProgress ?? false,
-    },
+    key,
+    rangeEnd,
+    prevKv: options.prevKv ?? false,
+    ignore: options.ignore,
+    progressNotify: options.progressNotify ?? false,
+    fragment: options.fragment ?? true,
+    skipsProgress: options.skipsProgress ?? false,
     // The server takes 0 as "from now", as this client does without the option.
     startRevision: startRevision === undefined ? undefined : toCounter(startRevision, 'startRevision') || undefined,
     isRelisted: onCompacted === 'relist',

@@ -19,10 +19,9 @@ import { Outlet, type PauseBuffer } from './pause-buffer.ts';
 const progressOptions = requestOptions('requestProgress');
 
 /** Parameters of a watch, shared by its subscriptions. Kept small, as there may be many watches. */
-export interface WatchPlan {
+export interface WatchPlan extends WatchSpec {
   readonly hub: WatchHub;
   readonly prefix: KeyPrefix;
-  readonly spec: WatchSpec;
   /** Undefined: only new changes. */
   readonly startRevision: number | undefined;
   /** Whether to read the keys again when history was compacted. */
@@ -123,7 +122,7 @@ class Run implements WatchSink, ResyncSink, Source {
     this.#plan = plan;
     this.#sink = sink;
     this.#repeat = plan.hub.failures.repeatOf(plan);
-    this.#handle = plan.hub.watch(plan.spec, plan.startRevision, this, plan.isRelisted ? this : undefined);
+    this.#handle = plan.hub.watch(plan, plan.startRevision, this, plan.isRelisted ? this : undefined);
   }
 
   onCreated(revision: number): void {
@@ -135,7 +134,7 @@ class Run implements WatchSink, ResyncSink, Source {
   }
 
   onProgress(revision: number): void {
-    if (this.#plan.spec.progressNotify) this.#sink.next(withJsonForm({ type: 'progress', revision: BigInt(revision) }));
+    if (this.#plan.progressNotify) this.#sink.next(withJsonForm({ type: 'progress', revision: BigInt(revision) }));
   }
 
   onResync(revision: number, scope: WatchResync['scope']): void {

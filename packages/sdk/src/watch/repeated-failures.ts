@@ -12,9 +12,8 @@ const delayMaxMs = 5_000;
 const relatedMs = 15_000;
 const rangesMax = 1_000;
 
-interface Watched {
-  /** The same object for all subscriptions to one watch. */
-  readonly spec: WatchSpec;
+/** The same object for all subscriptions to one watch. */
+interface Watched extends WatchSpec {
   readonly startRevision: number | undefined;
 }
 
@@ -43,24 +42,24 @@ export class RepeatedFailures {
   }
 
   /** Called at each subscription. */
-  repeatOf({ spec, startRevision }: Watched): Repeat | undefined {
-    const previous = this.#ofWatch.get(spec) ?? this.#failureOfTwin(spec, startRevision);
+  repeatOf(spec: Watched): Repeat | undefined {
+    const previous = this.#ofWatch.get(spec) ?? this.#failureOfTwin(spec, spec.startRevision);
     return previous && { startedAt: this.#runtime.monotonic(), previous };
   }
 
   /** Returns the time for which the error is to be held back, in milliseconds. */
-  fail({ spec, startRevision }: Watched, repeat: Repeat | undefined, err: ConclaveError): number {
+  fail(spec: Watched, repeat: Repeat | undefined, err: ConclaveError): number {
     if (err.code === 'client-closed') return 0;
     const now = this.#runtime.monotonic();
     const previous = repeat !== undefined && now - repeat.startedAt < relatedMs ? repeat.previous : undefined;
     const count = (previous?.count ?? 0) + 1;
     const backoff = previous?.backoff ?? new Backoff(this.#runtime, delayInitialMs, delayMaxMs);
     const delayMs = count > toleratedFailures ? backoff.next() : 0;
-    const failure = { startRevision, count, backoff, reportedAt: now + delayMs };
+    const failure = { startRevision: spec.startRevision, count, backoff, reportedAt: now + delayMs };
     const isCompacted = err.code === 'compacted';
     this.#ofWatch.set(spec, failure);
     // Separate reads of the history find its beginning by this error. They start at revision 1, or ask for previous values.
-    if (isCompacted && (startRevision ?? 0) > 1 && !spec.prevKv) {
+    if (isCompacted && (spec.startRevision ?? 0) > 1 && !spec.prevKv) {
       if (this.#ofRange.size >= rangesMax) this.#ofRange.clear();
       this.#ofRange.set(rangeIdOf(spec), failure);
     }
