@@ -17,7 +17,11 @@ export function givenAt(context: unknown, path: readonly string[]): unknown {
 
 /** Returns `owner[name]`, unless that is a function or comes from `Object.prototype`. @throws ContextFault, and what a getter throws */
 export function memberOf(owner: NonNullable<unknown>, name: string): unknown {
-  const value = (owner as Record<string, unknown>)[name];
+  return checkedMember(owner, name, (owner as Record<string, unknown>)[name]);
+}
+
+/** Same as {@link memberOf}, for a caller that has read the member already. */
+export function checkedMember(owner: NonNullable<unknown>, name: string, value: unknown): unknown {
   if (value === undefined) {
     assertSettled(owner);
     return name === 'length' && isSet(owner) ? owner.size : undefined;

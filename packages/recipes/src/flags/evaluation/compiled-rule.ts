@@ -4,7 +4,7 @@ import { Constants, defaultMethods, LogicEngine, splitPath } from 'json-logic-en
 import { isObject } from '../../core/json-text.ts';
 import type { FlagContext } from '../definition/flag-definition.ts';
 import { isConstantList, type Operation } from '../definition/rule.ts';
-import { givenAt, idTextOf, memberOf, plainOf } from './attributes.ts';
+import { checkedMember, givenAt, idTextOf, memberOf, plainOf } from './attributes.ts';
 import { isShared } from './evaluators.ts';
 import { operationFault } from './faults.ts';
 import { affixTest, joined, type Operator, type Subject, split, twoParts, versionTest } from './operators.ts';
@@ -229,7 +229,15 @@ export class CompiledRule {
     }
     const path = splitPath(String(name));
     const convert = conversions[scope];
-    return this.#read((context) => convert(givenAt(context, path)), Array.isArray(prepared) ? prepared[1] : null);
+    const fallback = Array.isArray(prepared) ? prepared[1] : null;
+    const read = (context: unknown): unknown => convert(givenAt(context, path));
+    const [only = '', ...more] = path;
+    if (scope === 'item' || more.length > 0) return this.#read(read, fallback);
+    // Code that has the name looks it up several times faster. A text needs no further check.
+    const finish = sync((context: object, value: unknown, common: unknown) =>
+      typeof value === 'string' && common === undefined ? value : convert(checkedMember(context, only, value)),
+    );
+    return this.#read(read, fallback, (state) => state.compile`${finish}(context, context[${only}], Object.prototype[${only}])`);
   }
 
   /** Returns an operation that converts an attribute that the engine has read. */
@@ -238,10 +246,13 @@ export class CompiledRule {
     return this.#call((given) => convert(Object(given[0])[wholeContext] ?? given[0]), [operation], true);
   }
 
-  /** Returns an operation that the engine treats like its own `var`, with `read` in place of the lookup. */
-  #read(read: (context: unknown) => unknown, fallback: unknown = null): object {
+  /** Returns an operation that the engine treats like its own `var`, with `read` in place of its lookup, or `lookup` in compiled code. */
+  #read(
+    read: (context: unknown) => unknown,
+    fallback: unknown = null,
+    lookup = (state: Building) => state.compile`${sync(read)}(context)`,
+  ): object {
     const name = `call${this.#callCount++}`;
-    const direct = Object.assign(read, { [Constants.Sync]: true });
     this.#engine.addMethod(name, {
       method([otherwise]: readonly unknown[], context: unknown) {
         const value = read(context);
@@ -249,7 +260,7 @@ export class CompiledRule {
       },
       deterministic: (_: unknown, { insideIterator }: Building) => insideIterator,
       // The engine's `var` leaves its value in `prev`, which changes how the comparison around it checks the types.
-      compile: ([otherwise]: readonly unknown[], state: Building) => state.compile`(prev = ${direct}(context) ?? ${otherwise})`,
+      compile: ([otherwise]: readonly unknown[], state: Building) => state.compile`(prev = ${lookup(state)} ?? ${otherwise})`,
     } as never);
     return { [name]: [fallback] };
   }
@@ -304,6 +315,11 @@ export class CompiledRule {
     this.#engine.addMethod(name, operator, { deterministic: isPure });
     return { [name]: args };
   }
+}
+
+/** Marks a function for the engine, which would otherwise await its result. */
+function sync<Fn extends object>(fn: Fn): Fn {
+  return Object.assign(fn, { [Constants.Sync]: true });
 }
 
 function scopeOfArgument(operator: string, outer: Scope, { at, count }: { readonly at: number; readonly count: number }): Scope {
