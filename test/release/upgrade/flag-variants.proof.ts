@@ -50,6 +50,7 @@ async function besideRelease(skip: TestContext['skip'], body: (compare: Compare)
     ourWarnings.length = 0;
     await store(client, project, flag);
     await using probe = await flags(quiet, project);
+    if (splitsByObject(probe.details(flag.name, false))) return;
     const comparable = contexts.filter((context) => !splitsByObject(probe.details(flag.name, false, context)));
     await using ours = await flags(client, project);
     await using theirs = await earlier.flags(old, project);

@@ -28,11 +28,22 @@ interface Building {
 /** Code of a rule. It is `deterministic` if the engine has computed its result already. */
 type Built = ((context: object) => unknown) & { readonly deterministic: boolean };
 
+interface Reading {
+  /** Rule for the value of a missing attribute. */
+  readonly fallback?: unknown;
+  /** Corrects a falsy or missing value where the engine interprets the rule. */
+  readonly ifFalsy?: (context: unknown, otherwise: unknown) => unknown;
+  /** Returns the code that reads the attribute. Default: a call of `read`. */
+  readonly lookup?: (state: Building) => unknown;
+}
+
 const logical: ReadonlySet<string> = new Set(['if', 'and', 'or', '!', '!!']);
 /** Operators whose second argument has the scope `item`. */
 const iterators: ReadonlySet<string> = new Set(['all', 'every', 'filter', 'map', 'none', 'reduce', 'some']);
 /** Operators whose later arguments all have it. */
 const chains: ReadonlySet<string> = new Set(['pipe', 'try']);
+/** Names of an item, and of the two values of `reduce`, for which the engine has shortcuts with results of their own. */
+const wholeItems: ReadonlySet<unknown> = new Set(['', 'accumulator', 'current']);
 /** Converts an attribute for its place. An id stays as it was passed, so that it keeps its bucket. */
 const conversions: Readonly<Record<Scope, (given: unknown) => unknown>> = {
   // As text, 0n would be true, and 9n would be more than 10n.
@@ -212,7 +223,7 @@ export class CompiledRule {
     }
   }
 
-  /** Returns undefined for the whole item of an iterator, which was converted with its list. */
+  /** Returns undefined for a whole item of an iterator, which was converted with its list. */
   #preparedVariable(given: unknown, scope: Scope): object | undefined {
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
     const [name] = args;
@@ -221,9 +232,10 @@ export class CompiledRule {
       this.#isTimed = true;
       return this.#read(() => subjectOf().seconds);
     }
-    if (scope === 'item' && name === '') return undefined;
+    if (scope === 'item' && wholeItems.has(name)) return undefined;
     const prepared = this.#preparedArguments('var', given, scope);
-    if (!isPlainName(name, scope) || args.length > 2) {
+    // In some places, the engine takes the name 0 for the whole context.
+    if (!isPlainName(name, scope) || args.length > 2 || given === 0) {
       this.#noteReads([name], scope);
       return this.#converted({ var: prepared }, scope);
     }
@@ -231,13 +243,19 @@ export class CompiledRule {
     const convert = conversions[scope];
     const fallback = Array.isArray(prepared) ? prepared[1] : null;
     const read = (context: unknown): unknown => convert(givenAt(context, path));
+    // Where the engine interprets a rule, a path that meets false, 0 or '' gives that value.
+    const original = { var: prepared };
+    const ifFalsy = (context: unknown, otherwise: unknown): unknown => this.#engine.run(original, context) && otherwise;
     const [only = '', ...more] = path;
-    if (scope === 'item' || more.length > 0) return this.#read(read, fallback);
+    if (scope === 'item' || more.length > 0) return this.#read(read, { fallback, ifFalsy });
     // Code that has the name looks it up several times faster. A text needs no further check.
     const finish = sync((context: object, value: unknown, common: unknown) =>
       typeof value === 'string' && common === undefined ? value : convert(checkedMember(context, only, value)),
     );
-    return this.#read(read, fallback, (state) => state.compile`${finish}(context, context[${only}], Object.prototype[${only}])`);
+    return this.#read(read, {
+      fallback,
+      lookup: (state) => state.compile`${finish}(context, context[${only}], Object.prototype[${only}])`,
+    });
   }
 
   /** Returns an operation that converts an attribute that the engine has read. */
@@ -246,17 +264,14 @@ export class CompiledRule {
     return this.#call((given) => convert(Object(given[0])[wholeContext] ?? given[0]), [operation], true);
   }
 
-  /** Returns an operation that the engine treats like its own `var`, with `read` in place of its lookup, or `lookup` in compiled code. */
-  #read(
-    read: (context: unknown) => unknown,
-    fallback: unknown = null,
-    lookup = (state: Building) => state.compile`${sync(read)}(context)`,
-  ): object {
+  /** Returns an operation that the engine treats like its own `var`, with `read` in place of its lookup. */
+  #read(read: (context: unknown) => unknown, reading: Reading = {}): object {
+    const { fallback = null, ifFalsy = (_, otherwise) => otherwise, lookup = (state) => state.compile`${sync(read)}(context)` } = reading;
     const name = `call${this.#callCount++}`;
     this.#engine.addMethod(name, {
       method([otherwise]: readonly unknown[], context: unknown) {
         const value = read(context);
-        return value === undefined ? otherwise : value;
+        return value || ifFalsy(context, value === undefined ? otherwise : value);
       },
       deterministic: (_: unknown, { insideIterator }: Building) => insideIterator,
       // The engine's `var` leaves its value in `prev`, which changes how the comparison around it checks the types.
