@@ -261,9 +261,10 @@ async function checkReleases(): Promise<void> {
 
 async function checkUpdatesFrom(kind: SourceKind): Promise<void> {
   const file = await packed;
-  // A sample takes different managers for the two kinds.
+  // npm builds from git anew in each of six steps, which takes too long for a sample.
+  const tools = kind === 'git' && !values.whole ? managers.filter((tool) => !tool.startsWith('npm@')) : managers;
   // `check` reports a failure, and the other managers are still worth trying.
-  for (const tool of sampleOf(kind === 'git' ? managers.toReversed() : managers, 1))
+  for (const tool of sampleOf(tools, 1))
     await checkUpdates({ home, file, kind, tool, check }).catch((error: unknown) => failed.push(`${tool} from ${kind}: ${error}`));
 }
 
