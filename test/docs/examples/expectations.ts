@@ -29,7 +29,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   },
 
   'docs/guides/configuration.md': {
-    after: 'poller.unsubscribe();',
+    after: 'await sleep(10); poller.unsubscribe();',
     servers: both,
     prints: [
       '1000\nservice ada\n',

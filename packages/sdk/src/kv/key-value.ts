@@ -91,6 +91,11 @@ export class KeyValue {
    * Moves the bytes out of the message that they arrived in, before the key is kept for long.
    *
    * @hidden
+   * @example
+   * ```ts
+   * await client.put('color', 'red');
+   * console.log((await client.get('color'))?.keep().value); // red
+   * ```
    */
   keep(): this {
     Object.assign(this.wire, { key: ownBytes(this.wire.key), value: ownBytes(this.wire.value) });
