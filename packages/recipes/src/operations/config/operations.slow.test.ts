@@ -406,7 +406,11 @@ onEveryTarget('the operations on settings', (target) => {
     for (const layer of ['shared', 'environment/default', 'service/default/cart', 'instance/default/cart/a'])
       await grant(`${root}/${layer}`);
     await admin.auth.enable();
-    const as = (username: string) => target.connect({ namespace: space, credentials: { username, password: 'secret' } });
+    // The shared client has no credentials, and may still be saving the copy of an earlier test.
+    const codes = new Set<unknown>();
+    const warn = ({ code }: { code?: unknown }): void => void (code !== undefined && codes.add(code));
+    const log = { debug() {}, info() {}, warn, error: warn };
+    const as = (username: string) => target.connect({ namespace: space, credentials: { username, password: 'secret' }, log });
     try {
       const app = await as('app');
       const settings = await open({ report: false, instance: 'a' }, 'cart', app);
@@ -421,14 +425,12 @@ onEveryTarget('the operations on settings', (target) => {
       expect([shown, new Set(problems.map(({ code }) => code))]).toMatchObject([[{ value: 30 }], new Set(['permission-denied'])]);
       await expect(limited.set('mail', 'limit', 1)).rejects.toMatchObject({ code: 'permission-denied' });
       await using reporting = await config(app, 'cart', { schema, defaults, report: true });
-      await eventually('the process warns', () => warnings.codes().includes('CONCLAVE_NOT_REPORTED'));
+      await eventually('the process warns', () => codes.has('CONCLAVE_NOT_REPORTED'));
       expect([reporting.value.pool.max, reporting.state.isReported]).toEqual([30, false]);
-      expect(new Set(warnings.codes())).toEqual(
-        new Set(['CONCLAVE_CHANGE_NOT_RECORDED', 'CONCLAVE_CHANGE_NOT_CHECKED', 'CONCLAVE_NOT_REPORTED']),
-      );
+      expect(codes).toEqual(new Set(['CONCLAVE_CHANGE_NOT_RECORDED', 'CONCLAVE_CHANGE_NOT_CHECKED', 'CONCLAVE_NOT_REPORTED']));
       await limited.set('cart', 'http.name', 'hunter2', { secret: true });
       expect(await limited.why('cart', 'http.name')).toMatchObject({ hidden: 'secret' });
-      await eventually('the operations warn', () => warnings.codes().includes('CONCLAVE_SECRET_NOT_SHARED'));
+      await eventually('the operations warn', () => codes.has('CONCLAVE_SECRET_NOT_SHARED'));
     } finally {
       await (await as('root')).auth.disable();
     }
