@@ -212,7 +212,7 @@ interface Ended {
 
 /** Returns the arguments that select `count` of the tests under the paths. */
 async function sampleOfTests(paths: readonly string[], count: number): Promise<string[]> {
-  const list = [vitest, 'list', ...paths, '--config', 'vitest.proofs.config.ts', '--no-isolate', '--json'];
+  const list = [vitest, 'list', ...paths, '--config', 'vitest.proofs.config.ts', '--no-isolate', '--staticParse=false', '--json'];
   const tests = JSON.parse((await promisify(execFile)(process.execPath, list)).stdout) as { name: string; file: string }[];
   // Vitest orders files by the duration of their last run.
   tests.sort((one, other) => one.file.localeCompare(other.file, 'en'));
