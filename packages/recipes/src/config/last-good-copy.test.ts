@@ -1,7 +1,7 @@
 // Tests of the copy's life and cost, and of what operators are told while changes wait, in virtual time.
 import { type Config, type ConfigOptions, config } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, type ConnectOptions, isRetryable, type KeyValue, prefix } from '@conclave/sdk';
+import { type Client, type ConnectOptions, isRetryable, type KeyValue, type Middleware, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { z } from 'zod';
@@ -76,6 +76,27 @@ describe('the last good copy', () => {
     expect(await stored()).toMatchObject([{ version: 2n }]);
     expect(await c.run(client.lease.list())).toHaveLength(1);
     expect(warnings).toEqual([]);
+  });
+
+  test('is not raced for by all processes at each change of a slow store, and has the last one in the end', async () => {
+    await using slow = await cluster({ size: 1, delayMs: [200, 200] });
+    let grants = 0;
+    const count: Middleware = ({ method }, next) => {
+      if (method.endsWith('LeaseGrant')) grants++;
+      next();
+    };
+    for (let nth = 0; nth < 20; nth++)
+      await slow.run(config(await slow.client({ middleware: [count] }), 'cart', { schema, report: false }));
+    const writer = await slow.client();
+    grants = 0;
+    for (let limit = 1; limit <= 20; limit++) {
+      await slow.run(writer.put(`${layer}limit`, `${limit}`));
+      await slow.advance(1_000);
+    }
+    expect(grants).toBeGreaterThan(0);
+    expect(grants).toBeLessThan(60);
+    await slow.advance(65_000);
+    expect((await slow.run(writer.list(copies))).kvs).toMatchObject([{ value: expect.stringContaining('"20"') }]);
   });
 
   test('is saved again when its save has failed in an outage', async () => {

@@ -8,8 +8,8 @@ import type { ActiveSettings } from '../validation/active-settings.ts';
 
 const dayMs = 86_400_000;
 const ttlSeconds = (4 * dayMs) / 1_000;
-/** Longest pause before a save. */
-const pauseMsMax = 1_000;
+/** Time over which the processes spread their saves. It widens after a lost race, to a multiple of the time that the attempt took. */
+const spread = { msMin: 1_000, msMax: 60_000, factor: 30 };
 /** The pauses crowd towards their end, so that among up to e^7 processes, one has usually saved before the next one looks. */
 const crowding = 7;
 const retryMs = 5_000;
@@ -44,6 +44,7 @@ export class LastGoodCopy {
   readonly #life = new Lifetime('the last good copy of the settings', () => this.#shutDown());
   #watch: Watch | undefined;
   #isSaveDue = false;
+  #spreadMs = spread.msMin;
   #saving: Promise<void> | undefined;
   /** Number of requests of saves that the store has answered. */
   #answers = 0;
@@ -180,12 +181,23 @@ export class LastGoodCopy {
     const { signal } = this.#life;
     let backoffMs = 0;
     while (this.#isSaveDue) {
-      await pause(client, backoffMs + pauseMsMax * Math.max(0, 1 + Math.log(client.runtime.random()) / crowding), signal);
+      await pause(client, backoffMs + this.#spreadMs * Math.max(0, 1 + Math.log(client.runtime.random()) / crowding), signal);
       this.#isSaveDue = false;
-      const error = await this.#save().catch((cause: unknown) => cause);
+      const startedAt = client.runtime.monotonic();
+      let hasLost = false;
+      let error: unknown;
+      try {
+        hasLost = !(await this.#save());
+      } catch (cause) {
+        error = cause;
+      }
       const isTemporary = isRetryable(error) || isConclaveError(error, 'no-space');
       backoffMs = isTemporary ? retryMs : 0;
-      if (isTemporary) this.#isSaveDue = !signal.aborted;
+      // On a slow store, all processes would join each race, and keep the store slow.
+      const wantedMs = hasLost ? spread.factor * (client.runtime.monotonic() - startedAt) : this.#spreadMs / 2;
+      this.#spreadMs = Math.min(spread.msMax, Math.max(spread.msMin, wantedMs));
+      if (hasLost) this.#isSaveDue = true;
+      else if (isTemporary) this.#isSaveDue = !signal.aborted;
       else if (error !== this.#saveError && !signal.aborted) {
         this.#saveError = error;
         this.#warnIfMissing();
@@ -195,31 +207,30 @@ export class LastGoodCopy {
     this.#saving = undefined;
   }
 
-  /** Replaces the copy, unless it is newer, or has the same settings and was saved today. */
-  async #save(): Promise<void> {
+  /** Replaces the copy, unless it is newer, or has the same settings and was saved today. Resolves with false after a lost race. */
+  async #save(): Promise<boolean> {
     const { client, names, active, program } = this.#init;
     const { usedRevision = 0n } = active;
     const key = copyKeyOf(names, this.program);
     const shared = copyKeyOf(names, program());
     const { draft } = this;
     const last = this.#saved;
-    if (last?.key === key && last.start === draft.ofDay) return;
+    if (last?.key === key && last.start === draft.ofDay) return true;
     // The instance has lost its last setting. Its own copy would grow old.
     if (last !== undefined && last.key !== shared && key === shared) await client.background.delete(last.key);
-    for (;;) {
-      const { value } = keyOf(key);
-      const check = client.txn().if(value.greaterThan(draft.ofDay), value.lessThan(`${draft.ofDay}~`));
-      const { succeeded, revision: now, responses } = await check.else(get(key)).commit();
-      this.#answers++;
-      // The store was restored, and the process has yet to learn that.
-      if (now < usedRevision) return;
-      const old = responses[0] as KeyValue | undefined;
-      const { revision = 0n } = copyIn(names, old) ?? {};
-      const isOlder = revision < usedRevision;
-      if (succeeded || (!isOlder && old !== undefined && !hasDigest(old, draft.digest))) break;
-      if (await this.#replace(key, old, draft.valueAt(isOlder ? usedRevision : revision))) break;
-    }
+    const { value } = keyOf(key);
+    const check = client.txn().if(value.greaterThan(draft.ofDay), value.lessThan(`${draft.ofDay}~`));
+    const { succeeded, revision: now, responses } = await check.else(get(key)).commit();
+    this.#answers++;
+    // The store was restored, and the process has yet to learn that.
+    if (now < usedRevision) return true;
+    const old = responses[0] as KeyValue | undefined;
+    const { revision = 0n } = copyIn(names, old) ?? {};
+    const isOlder = revision < usedRevision;
+    const isDue = !succeeded && (isOlder || old === undefined || hasDigest(old, draft.digest));
+    if (isDue && !(await this.#replace(key, old, draft.valueAt(isOlder ? usedRevision : revision)))) return false;
     this.#saved = { key, start: draft.ofDay };
+    return true;
   }
 
   /** Writes the copy on a new lease, and revokes the lease that is left over. Resolves with false if another process was faster. */
