@@ -26,6 +26,9 @@ if (values.sample !== undefined && (values.whole || !/^\d{1,9}$/.test(values.sam
 }
 const sample = Number(values.sample ?? sampleOfCommit());
 
+/** Ignores the last digits, which choose the shards and the cases within a part. */
+const turnOfSample = Math.floor(sample / 1_000) % 3;
+
 /** Returns the first of `count` seeds among those of the whole run. */
 const firstSeed = (count: number, pool: number): string => `${1 + (sample % Math.floor(pool / count)) * count}`;
 const seeds = (count: number, pool: number): string[] => ['--seeds', `${count}`, '--from', firstSeed(count, pool)];
@@ -39,6 +42,8 @@ interface Part {
   readonly whole?: readonly string[];
   /** Runs only with `--whole`, or if it is named. */
   readonly isLong?: true;
+  /** Runs in every third sample, those with this turn, or if it is named. */
+  readonly turn?: 0 | 1 | 2;
   /** Limits a sample to this number of tests. */
   readonly sample?: number;
   /** Divides the files into this many groups, of which a sample runs one. */
@@ -86,24 +91,26 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       args: [...onSources, 'test/release/upgrade/main.ts'],
       whole: [...onSources, 'test/release/upgrade/main.ts', '--whole'],
     },
-    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'], shards: 3 },
-    { name: 'proxies', args: [...proofs, '--maxConcurrency', '8'], paths: ['test/network/proxies/'], installs: true },
+    { name: 'fleets of two releases', turn: 1, args: proofs, paths: ['test/release/upgrade/'], shards: 3 },
+    { name: 'proxies', turn: 2, args: [...proofs, '--maxConcurrency', '8'], paths: ['test/network/proxies/'], installs: true },
     {
       name: 'serve',
       args: [...proofs, '--maxConcurrency', '2'],
       sample: 1,
       paths: ['test/faults/serve/'],
     },
-    { name: 'operations', args: proofs, paths: ['test/docs/production/'], installs: true },
+    { name: 'operations', turn: 1, args: proofs, paths: ['test/docs/production/'], installs: true },
     { name: 'deploy', args: proofs, paths: ['test/release/deploy/'], installs: true },
     {
       name: 'kit on etcd',
+      turn: 0,
       args: proofs,
       paths: ['counter/counters', 'queue/queue', 'shards/shards', 'waitlist/turns'].map(proofOfRecipe),
     },
     { name: 'registry', args: proofs, paths: ['test/release/package/'], installs: true, isLong: true },
     { name: 'tutorial', args: proofs, paths: ['test/docs/tutorial.proof.ts'] },
-    { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'], installs: true },
+    { name: 'frameworks', turn: 2, args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'], installs: true },
+    { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
     { name: 'trials', args: proofs, paths: ['test/faults/trials/'] },
   ],
   computing: [
@@ -151,19 +158,19 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       whole: [vitest, 'run', '--maxWorkers', '1', ...repeating],
     },
     { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'], shards: 3 },
-    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'], shards: 2 },
-    { name: 'site', args: proofs, paths: ['test/docs/site.proof.ts'], installs: true },
+    { name: 'dashboard', turn: 2, args: proofsInOneProcess, paths: ['test/product/dashboard/'], shards: 2 },
+    { name: 'site', turn: 1, args: proofs, paths: ['test/docs/site.proof.ts'], installs: true },
     { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'] },
     { name: 'differential', args: proofs, paths: ['test/etcd/differential/'], seed: `${sample}` },
     {
       name: 'package',
+      turn: 0,
       installs: true,
       args: [...onSources, 'test/release/package/main.ts'],
       whole: [...onSources, 'test/release/package/main.ts', '--whole'],
     },
-    // These mostly wait, but make both lanes end at about the same time.
-    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'] },
-    { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
+    // Mostly waits, but makes both lanes end at about the same time.
+    { name: 'interop', turn: 1, args: proofs, paths: ['test/etcd/interop/'] },
   ],
   alone: [
     { name: 'sim of releases', args: [...onSources, 'test/sim/releases/main.ts'] },
@@ -284,9 +291,9 @@ if (binaries === undefined || !['3.5', '3.4'].some((version) => existsSync(join(
   process.exit(1);
 }
 
-const isWanted = ({ name, isLong }: Part): boolean =>
+const isWanted = ({ name, isLong, turn = turnOfSample }: Part): boolean =>
   only.length === 0
-    ? values.whole || isLong === undefined
+    ? values.whole || (isLong === undefined && turn === turnOfSample)
     : only.some((word) => (names.includes(word) ? name === word : name.includes(word)));
 /** The lanes of a phase run side by side. */
 const phases = [[lanes.waiting, lanes.computing], [[otherProofs, ...lanes.alone]], [lanes.large, lanes.crashing]].map((phase) =>
