@@ -1,6 +1,5 @@
 import type { FlagDefinition, PlainFlag } from '@conclave/recipes';
 import type { FlagFilter, FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
-import { isConclaveError } from '@conclave/sdk';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { assertPermitted, Failure, failureOf, nearest, notFound } from '../failure.ts';
@@ -444,7 +443,7 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
   const old = listed !== undefined && isRemoved(listed) ? undefined : listed;
   if (old === undefined) assertPermitted(all);
   const preview = await flags.import(project, { flags: { [flag]: value } }, { preview: true, ...cli.request }).catch((error: unknown) => {
-    if (old !== undefined && isConclaveError(error, 'invalid-value')) assertSameType(old, value);
+    if (old !== undefined && (error as { code?: string }).code === 'invalid-value') assertSameType(old, value);
     throw error;
   });
   const [difference] = preview.differences;
