@@ -42,8 +42,8 @@ interface Part {
   readonly whole?: readonly string[];
   /** Runs only with `--whole`, or if it is named. */
   readonly isLong?: true;
-  /** Runs in every third sample, those with this turn, or if it is named. */
-  readonly turn?: 0 | 1 | 2;
+  /** Runs in every third sample, those with this turn from 0 to 2, or if it is named. */
+  readonly turn?: number;
   /** Limits a sample to this number of tests. */
   readonly sample?: number;
   /** Divides the files into this many groups, of which a sample runs one. */
