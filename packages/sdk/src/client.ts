@@ -35,9 +35,8 @@ import { runStm, type StmOptions } from './kv/stm.ts';
 import type { StmTransaction } from './kv/stm-transaction.ts';
 import type { Integer, Key, Value } from './kv/text.ts';
 import { Txn, type TxnSource } from './kv/txn.ts';
-import { ExpiryLeases } from './lease/expiry-leases.ts';
 import { LeaseClient, LeaseRegistry } from './lease/lease-client.ts';
-import { MarkerLeases } from './lease/marker-leases.ts';
+import { SharedLeases } from './lease/shared-leases.ts';
 import { ShutdownHooks } from './lease/shutdown-hooks.ts';
 import type { Namespace } from './namespace.ts';
 import type { BodyResult, TypedBody } from './rx/body.ts';
@@ -74,8 +73,7 @@ export interface Core extends TxnSource {
   readonly endpoints: EndpointSync;
   readonly contextOptions: ContextOptions;
   readonly leases: LeaseRegistry;
-  readonly markers: MarkerLeases;
-  readonly expiryLeases: ExpiryLeases;
+  readonly expiryLeases: SharedLeases;
   readonly watches: WatchHub;
   readonly views: ViewHub;
   /** Work that `drain` waits for. */
@@ -85,15 +83,14 @@ export interface Core extends TxnSource {
 
 export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: ContextOptions): Core {
   const leases = new LeaseRegistry(engine);
-  const markers = new MarkerLeases(engine, leases);
+  const markers = new SharedLeases(leases);
   const work = new ShutdownHooks(engine);
   return {
     engine,
     endpoints,
     contextOptions,
     leases,
-    markers,
-    expiryLeases: new ExpiryLeases(leases),
+    expiryLeases: new SharedLeases(leases),
     commitOnce: (marker, ttlSeconds, options) => new OnceCommit({ engine, markers }, marker, ttlSeconds, options).run(),
     watches: new WatchHub(engine),
     views: new ViewHub(engine, feed),

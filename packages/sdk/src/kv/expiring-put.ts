@@ -2,11 +2,12 @@
 
 import { typeOf } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, invalidArgument, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import { KnownOptions } from '../known-options.ts';
-import type { ExpiryLeases } from '../lease/expiry-leases.ts';
 import type { Lease } from '../lease/lease.ts';
+import type { LeaseNeed, SharedLeases } from '../lease/shared-leases.ts';
 import type { Namespace } from '../namespace.ts';
 import { PolicyView } from '../policy/policy-view.ts';
 import { pause, waitUntil } from '../timing/wait-until.ts';
@@ -25,13 +26,19 @@ import {
   type WriteOptions,
 } from './operation.ts';
 import type { PutResult } from './result.ts';
-import { assertTtl, copyOfBytes, type Key, toBytes, toValueBytes, type Value } from './text.ts';
+import { assertTtl, copyOfBytes, idOf, type Key, toBytes, toValueBytes, type Value } from './text.ts';
 
 /** Options of {@link putIfAbsent}. */
 export interface PutIfAbsentOptions extends ExpiryOptions, Pick<PutOptions, 'lease'>, RequestOptions {}
 
 /** Pauses before the reads that look for a write whose response was lost. Together they outlast an election. */
 const lookUpPausesMs = [0, 100, 400, 1_500];
+
+/** Keys with a long time share leases, and may then last this much longer. */
+const sharingSeconds = 60;
+const sharedTtlSecondsMin = 3_600;
+/** Keeps the grant within the longest lease that etcd accepts. */
+const sharedTtlSecondsMax = 9_000_000_000 - sharingSeconds;
 
 const putIfAbsentOptions = new KnownOptions<PutIfAbsentOptions>('putIfAbsent', {
   ttlSeconds: true,
@@ -124,7 +131,7 @@ interface ExpiringPut {
   readonly key: Key;
   readonly value: Value;
   readonly namespace: Uint8Array;
-  readonly leases: ExpiryLeases;
+  readonly leases: SharedLeases;
 }
 
 /** Implements `put` with the option `ttlSeconds`. */
@@ -140,8 +147,8 @@ export async function putExpiring(
   const ownValue = copyOfBytes(value);
   const rest = restOf(client, options);
   const write = (lease: PutOptions['lease']): Promise<PutResult> => client.put(ownKey, ownValue, { ...others, ...rest(), lease });
-  const wanted = { namespace, key: toBytes(ownKey), ttlSeconds };
-  const shared = await leases.take(wanted, rest()).catch(failBeforeWrite);
+  const need = { group: `${ttlSeconds} ${idOf(namespace)}`, key: idOf(toBytes(ownKey)), ttlSeconds, sharingSeconds };
+  const shared = await sharedLease(leases, need, rest()).catch(failBeforeWrite);
   if (shared === undefined) return await underNewLease(client, ttlSeconds, rest, write);
   try {
     return await write({ id: shared, assertHeld() {} });
@@ -150,9 +157,22 @@ export async function putExpiring(
     const mayBeLease = isConclaveError(error, 'lease-not-found') || isConclaveError(error, 'permission-denied');
     if (!mayBeLease || error.outcome !== 'not-applied') throw error;
     const result = await underNewLease(client, ttlSeconds, rest, write);
-    leases.forget(wanted);
+    leases.forget(need.group);
     return result;
   }
+}
+
+/** Returns the id of a shared lease, or undefined if the key needs one of its own. */
+async function sharedLease(leases: SharedLeases, need: LeaseNeed, options: RequestOptions): Promise<bigint | undefined> {
+  if (need.ttlSeconds < sharedTtlSecondsMin || need.ttlSeconds > sharedTtlSecondsMax) return undefined;
+  const limit = new TimeLimit(leases.engine, options);
+  limit.check();
+  const joined = leases.join(need);
+  // The grant has the deadline of another call, which may be shorter.
+  if (joined !== undefined) return (await limit.until(joined.catch(() => undefined)))?.id;
+  // At the deadline the grant fails by itself, with the better message.
+  const untilAborted = new TimeLimit(leases.engine, { signal: options.signal, deadlineMs: Number.POSITIVE_INFINITY });
+  return (await untilAborted.until(leases.grant(need, options.deadlineMs))).id;
 }
 
 /** Rethrows the error of a grant. The write was never sent, so the outcome is `not-applied`. */

@@ -4,7 +4,7 @@ import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, isConclaveError, withOutcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
-import type { MarkerLease, MarkerLeases } from '../lease/marker-leases.ts';
+import type { LeaseNeed, SharedLease, SharedLeases } from '../lease/shared-leases.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { pause } from '../timing/wait-until.ts';
 import { type FirstRun, type OnceMarker, rootPath, unmarked } from './once-marker.ts';
@@ -14,7 +14,7 @@ import { sendTxn } from './send-txn.ts';
 /** Parts of a client that the commit uses. */
 interface OnceSource {
   readonly engine: Engine;
-  readonly markers: MarkerLeases;
+  readonly markers: SharedLeases;
 }
 
 /**
@@ -24,17 +24,17 @@ interface OnceSource {
 export class OnceCommit {
   readonly #source: OnceSource;
   readonly #marker: OnceMarker;
-  readonly #ttlSeconds: number;
+  readonly #need: LeaseNeed;
   readonly #limit: TimeLimit;
   /** Lease of the first attempt, used for all attempts: if it is gone, the marker may be gone as well. */
-  #lease: MarkerLease | undefined;
+  #lease: SharedLease | undefined;
   /** Set when an earlier attempt may have been applied, or may still be. */
   #mayBeApplied = false;
 
   constructor(source: OnceSource, marker: OnceMarker, ttlSeconds: number, options: RequestOptions | undefined) {
     this.#source = source;
     this.#marker = marker;
-    this.#ttlSeconds = ttlSeconds;
+    this.#need = { group: `${ttlSeconds}`, key: {}, ttlSeconds, sharingSeconds: ttlSeconds };
     // Nothing prevents a second execution once the marker has expired.
     this.#limit = new TimeLimit(source.engine, options, ttlSeconds * 1_000);
   }
@@ -42,7 +42,7 @@ export class OnceCommit {
   /** Returns the response of the first execution, whichever attempt caused it. */
   async run(): Promise<TxnResponse> {
     try {
-      return await this.#source.markers.lend(this.#ttlSeconds, () => this.#untilAnswered());
+      return await this.#source.markers.lend(this.#need.group, () => this.#untilAnswered());
     } catch (error) {
       if (!this.#mayBeApplied || !isConclaveError(error) || error.outcome === 'applied') throw error;
       throw withOutcome(error, 'unknown');
@@ -63,7 +63,7 @@ export class OnceCommit {
           // the transaction could run twice.
           hasNewLease = true;
           this.#lease = undefined;
-          markers.forget(this.#ttlSeconds);
+          markers.forget(this.#need.group);
           continue;
         }
         this.#mayBeApplied ||= error.outcome === 'unknown';
@@ -77,8 +77,8 @@ export class OnceCommit {
 
   async #attempt(): Promise<TxnResponse> {
     this.#limit.check();
-    // Other transactions share the lease, so a timeout or abort of this one must not cancel the grant.
-    this.#lease ??= await this.#limit.until(this.#source.markers.take(this.#ttlSeconds));
+    const { markers } = this.#source;
+    this.#lease ??= await this.#limit.until(markers.join(this.#need) ?? markers.grant(this.#need));
     const lease = this.#lease;
     const response = await this.#send(lease);
     if (response.succeeded) {
@@ -97,7 +97,7 @@ export class OnceCommit {
     }
   }
 
-  async #send(lease: MarkerLease): Promise<TxnResponse> {
+  async #send(lease: SharedLease): Promise<TxnResponse> {
     // A slow request may go to a second member too. The answer may then come from the copy that found the marker.
     const onCopy = (): void => {
       lease.isUsed = true;
