@@ -243,7 +243,7 @@ export class CompiledRule {
     const convert = conversions[scope];
     const fallback = Array.isArray(prepared) ? prepared[1] : null;
     const read = (context: unknown): unknown => convert(givenAt(context, path));
-    // Where the engine interprets a rule, a path that meets false, 0 or '' gives that value.
+    // The engine's interpreter returns false, 0 or '' if a path meets that value on its way.
     const original = { var: prepared };
     const ifFalsy = (context: unknown, otherwise: unknown): unknown => this.#engine.run(original, context) && otherwise;
     const [only = '', ...more] = path;

@@ -1,7 +1,7 @@
 /** The operators that flagd adds to JsonLogic. Each prepares the constant parts of its rule once. */
 
 import { isDate } from 'node:util/types';
-import { coerce, compare, parse, type SemVer } from 'semver';
+import { coerce, parse, type SemVer } from 'semver';
 import { bucketsFault } from '../definition/fractional.ts';
 import { operationsIn } from '../definition/rule.ts';
 import { givenAt, idTextOf, memberOf, plainOf } from './attributes.ts';
@@ -43,28 +43,19 @@ export function affixTest(method: 'startsWith' | 'endsWith'): Operator {
   };
 }
 
-interface Version extends Pick<SemVer, 'major' | 'minor' | 'patch'> {
-  /** Whole text of a version such as 2.1.0-beta.1; undefined for a release. */
-  readonly prerelease: string | undefined;
-}
+/** Recently seen texts. The library takes a microsecond to parse a version, and nine to refuse one. */
+const versions = new Map<string, SemVer | null>();
+const versionsMax = 1_000;
+/** Longest version that the library accepts, with a `v` before it. */
+const versionCharactersMax = 257;
 
-const number = String.raw`(0|[1-9]\d{0,14})`;
-const label = String.raw`(?:0|[1-9]\d*|\d*[a-z-][a-z\d-]*)`;
-/** Matches the usual versions. The library takes a microsecond to parse one, and nine to refuse one. */
-const usualVersion = new RegExp(
-  String.raw`^v?${number}(?:\.${number}(?:\.${number}(-${label}(?:\.${label})*)?(?:\+[a-z\d-]+(?:\.[a-z\d-]+)*)?)?)?$`,
-  'i',
-);
-/** Matches the other texts that the library may accept. */
-const unusualVersion = /^v?\s|\s$|^vv|\d{16}|^v?\d+(?:\.\d+)?$|.{256}/i;
-
-const comparisons = new Map<unknown, (one: Version, other: Version) => boolean>([
-  ['=', (one, other) => order(one, other) === 0],
-  ['!=', (one, other) => order(one, other) !== 0],
-  ['<', (one, other) => order(one, other) < 0],
-  ['<=', (one, other) => order(one, other) <= 0],
-  ['>', (one, other) => order(one, other) > 0],
-  ['>=', (one, other) => order(one, other) >= 0],
+const comparisons = new Map<unknown, (one: SemVer, other: SemVer) => boolean>([
+  ['=', (one, other) => one.compare(other) === 0],
+  ['!=', (one, other) => one.compare(other) !== 0],
+  ['<', (one, other) => one.compare(other) < 0],
+  ['<=', (one, other) => one.compare(other) <= 0],
+  ['>', (one, other) => one.compare(other) > 0],
+  ['>=', (one, other) => one.compare(other) >= 0],
   ['^', (one, other) => one.major === other.major],
   ['~', (one, other) => one.major === other.major && one.minor === other.minor],
 ]);
@@ -88,30 +79,15 @@ export function versionTest(args: readonly unknown[], subjectOf: () => Subject):
   };
 }
 
-function versionOf(given: unknown): Version | null {
+function versionOf(given: unknown): SemVer | null {
   const whole = String(given);
-  const usual = whole.length < 256 ? usualVersion.exec(whole) : null;
-  if (usual !== null)
-    return {
-      major: Number(usual[1]),
-      minor: Number(usual[2] ?? 0),
-      patch: Number(usual[3] ?? 0),
-      prerelease: usual[4] && whole.replace(/^v/i, ''),
-    };
-  if (!unusualVersion.test(whole)) return null;
+  const known = versions.get(whole);
+  if (known !== undefined) return known;
   const text = whole.replace(/^v/i, '');
-  const parsed = /^\d+(?:\.\d+)?$/.test(text) ? coerce(text) : parse(text);
-  return (
-    parsed && { major: parsed.major, minor: parsed.minor, patch: parsed.patch, prerelease: parsed.prerelease.length > 0 ? text : undefined }
-  );
-}
-
-/** Returns a negative number if `one` is the earlier version. */
-function order(one: Version, other: Version): number {
-  const byNumbers = one.major - other.major || one.minor - other.minor || one.patch - other.patch;
-  if (byNumbers !== 0) return byNumbers;
-  if (one.prerelease !== undefined && other.prerelease !== undefined) return compare(one.prerelease, other.prerelease);
-  return Number(other.prerelease !== undefined) - Number(one.prerelease !== undefined);
+  const version = /^\d+(?:\.\d+)?$/.test(text) ? coerce(text) : parse(text);
+  if (versions.size >= versionsMax) versions.clear();
+  if (whole.length <= versionCharactersMax) versions.set(whole, version);
+  return version;
 }
 
 /** Id from `cat` with two parts, as `splitBy` writes it. Joining them would take as long as the rest of the evaluation. */
