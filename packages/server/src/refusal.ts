@@ -21,9 +21,12 @@ export function refusalBeforeLog(key: WireErrorKey): StatusError {
 
 export const badDiskMessage = 'the disk of this member is too slow or hangs: use another member';
 
+/** Error of a member that stands aside. */
+export class BadDiskError extends StatusError {}
+
 /** Returns the error of a member that stands aside. With etcd's `no leader`, its Go client would end watches instead of moving them. */
 export function badDisk(outcome: 'not-applied' | 'unknown', message: string = badDiskMessage): StatusError {
-  return new StatusError(StatusCode.UNAVAILABLE, message, { [outcomeTrailer]: outcome });
+  return new BadDiskError(StatusCode.UNAVAILABLE, message, { [outcomeTrailer]: outcome });
 }
 
 /** Returns the error for a limit that etcd does not have. `remedy` begins with "the limit is". */

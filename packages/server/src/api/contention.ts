@@ -19,10 +19,9 @@ import {
   WatchCreateRequest,
   WatchCreateRequest_FilterType,
   WatchResponse,
-  wireErrors,
 } from '@conclave/protocol';
 import { type CallContext, StatusError } from '@conclave/wire';
-import { badDisk, badDiskMessage, outcomeTrailer, refusal } from '../refusal.ts';
+import { BadDiskError, badDisk, outcomeTrailer, refusal } from '../refusal.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { serveRange, serveTxn } from './kv.ts';
 import { serveGrant } from './lease.ts';
@@ -274,10 +273,10 @@ export class Contention {
  * that of one step, and earlier steps may have written.
  */
 export function throwAsUnknown(error: unknown): never {
+  if (!(error instanceof StatusError)) throw error;
   // A stopping etcd closes the connection, which its callers see as UNAVAILABLE.
-  if (error instanceof StatusError && error.message === wireErrors['server-stopped'].message) throw refusal('server-stopped');
-  if (error instanceof StatusError && error.message === badDiskMessage) throw badDisk('unknown');
-  throw error instanceof StatusError ? new StatusError(StatusCode.UNKNOWN, error.message) : error;
+  if (findWireError(error.code, error.message)?.key === 'server-stopped') throw refusal('server-stopped');
+  throw error instanceof BadDiskError ? badDisk('unknown') : new StatusError(StatusCode.UNKNOWN, error.message);
 }
 
 /** Options for the unary routes of both services. */

@@ -1,7 +1,7 @@
 import { findWireError, StatusCode, type WireErrorKey, wireErrors } from '@conclave/protocol';
 import type { MemberId } from '@conclave/raft';
 import { StatusError } from '@conclave/wire';
-import { badDiskMessage, refusal } from '../refusal.ts';
+import { BadDiskError, refusal } from '../refusal.ts';
 import type { PeerAnswer, PeerCall, PeerMethod } from '../transport/packet.ts';
 import type { ReplicaContext } from './options.ts';
 
@@ -89,7 +89,7 @@ export class PeerCalls {
     const known = error instanceof StatusError ? findWireError(error.code, error.message) : undefined;
     if (known !== undefined) return known.key;
     // Reports a bad disk as a timeout: the error would wrongly blame the caller's disk.
-    if (error instanceof StatusError && error.message === badDiskMessage) return 'request-timeout' satisfies WireErrorKey;
+    if (error instanceof BadDiskError) return 'request-timeout' satisfies WireErrorKey;
     this.#context.runtime.log.error({ method, error: String(error) }, 'a call of another member failed');
     return String(error);
   }
