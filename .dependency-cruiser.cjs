@@ -72,7 +72,7 @@ module.exports = {
       comment: 'Code of the handler and of the recipes must stay out of the browser.',
       severity: 'error',
       from: { path: '^packages/dashboard/page/' },
-      to: { path: '^packages/', pathNot: '^packages/dashboard/page/', dependencyTypesNot: ['type-only'] },
+      to: { path: '^packages/', pathNot: '^packages/(dashboard/page/|wire/src/wording)', dependencyTypesNot: ['type-only'] },
     },
     packageRule('frameworks', 'dashboard', 'recipes', 'sdk'),
     packageRule('cli', 'dashboard', 'recipes', 'sdk', 'server', 'wire'),

@@ -93,7 +93,7 @@ async function convertLibrary(name, file) {
 async function bundlePage(dir) {
   const built = join(dir, 'dist', 'page.js');
   const sources = list(join(dir, 'page'), { recursive: true }).map((file) => join(dir, 'page', file));
-  const inputs = [...sources, 'package.json', join('scripts', 'build.mjs')];
+  const inputs = [...sources, join('packages', 'wire', 'src', 'wording.ts'), 'package.json', join('scripts', 'build.mjs')];
   if (existsSync(built) && inputs.every((input) => statSync(input).mtimeMs <= statSync(built).mtimeMs)) return;
   const { rolldown } = await import('rolldown');
   const bundled = await rolldown({

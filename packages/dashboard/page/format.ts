@@ -1,4 +1,6 @@
-import type { ProcessInfo } from '@conclave/recipes/operations';
+import { size as sizeWithSpace } from '../../wire/src/wording.ts';
+
+export { count, processName, shellWord } from '../../wire/src/wording.ts';
 
 const numbers = new Intl.NumberFormat('en', { maximumFractionDigits: 1 });
 const times = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'long' });
@@ -11,13 +13,8 @@ export function number(value: number): string {
   return numbers.format(value);
 }
 
-export function count(value: number, noun: string, plural = `${noun}s`): string {
-  return `${number(value)} ${value === 1 ? noun : plural}`;
-}
-
 export function size(bytes: number): string {
-  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
-  return `${number(bytes / 1_024 ** power)}\u00a0${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+  return sizeWithSpace(bytes).replace(' ', '\u00a0');
 }
 
 /** Returns the two largest units of a duration. */
@@ -55,10 +52,6 @@ export function withLocalTimes(text: string): string {
     const at = Date.parse(iso);
     return Number.isNaN(at) ? iso : Math.abs(Date.now() - at) < 43_200_000 ? clockTime(at) : fullTime(at);
   });
-}
-
-export function processName(process: ProcessInfo | null | undefined): string {
-  return process ? `${process.application} on ${process.host}, pid ${process.pid}` : 'an unknown process';
 }
 
 /** First words of the messages of the operations and the page. Any other word may be a name, whose letter case matters. */
@@ -100,8 +93,4 @@ export function visible(text: string): string {
   return text.replace(/[^\P{Cc}\n\t]|[\u202a-\u202e\u2066-\u2069]/gu, (one) =>
     one === '\r' ? '␍' : `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`,
   );
-}
-
-export function shellWord(word: string): string {
-  return /^[\w./:,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 }

@@ -1,4 +1,6 @@
-/** Text as editors save it and as shells read it, and addresses in text. The command loads this file even for its help. */
+/** Text as editors save it, and addresses in text. The command loads this file even for its help. */
+
+export { count, grouped, processName, shellWord, size } from './wording.ts';
 
 /** Returns the encoding that the byte-order mark names, or UTF-8. A library for this would slow down the start of every program. */
 export function textEncodingOf([first, second]: Uint8Array): string {
@@ -19,11 +21,6 @@ export function decodeText(bytes: Uint8Array): string {
   } catch {
     throw new Error(`not valid ${encoding.toUpperCase()}. Save it as UTF-8`);
   }
-}
-
-/** Quotes a word for a command that the user may copy. */
-export function shellWord(word: string): string {
-  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
 }
 
 /** Returns whether a host means the machine itself. It has no port, and an IPv6 address may have brackets. */

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { linesOf, table, type View, widthOf } from './layout.ts';
-import { duration, jsonText, size } from './text.ts';
+import { duration, jsonText } from './text.ts';
 
 const render = (view: View, columns = Number.POSITIVE_INFINITY): string[] =>
   linesOf(view, { columns, hasColour: false }).map(({ text }) => text);
@@ -40,7 +40,6 @@ test('escapes control characters in views and in JSON, which keeps its meaning',
   expect(JSON.parse(jsonText({ [text]: text }))).toEqual({ [text]: text });
 });
 
-test('writes durations and sizes in their largest units', () => {
+test('writes durations in their largest units', () => {
   expect([350, 42_000, 3_600_000, 11_100_000, 864_000_000].map(duration)).toEqual(['350ms', '42s', '1h', '3h5m', '10d']);
-  expect([0, 1_023, 1_536, 2 ** 31].map(size)).toEqual(['0 B', '1023 B', '1.5 KiB', '2.0 GiB']);
 });

@@ -1,4 +1,5 @@
 import type { ProcessInfo } from '@conclave/recipes/operations';
+import { processName as nameOf } from '@conclave/wire/internal/text';
 
 export const tones = { good: 32, warn: 33, bad: 31, dim: 2, strong: 1, plain: 0 } as const;
 
@@ -45,18 +46,7 @@ export function brief(text: string, charactersMax = 80): string {
   return text.length <= charactersMax ? text : `${text.slice(0, charactersMax - 1).replace(/[\ud800-\udbff]$/, '')}…`;
 }
 
-export { shellWord } from '@conclave/wire/internal/text';
-
-/** Returns a number with its noun, such as `1 key` or `1,200 keys`. */
-export function count(amount: number | bigint, noun: string, plural = `${noun}s`): string {
-  return `${String(amount).replace(/\B(?=(\d{3})+$)/g, ',')} ${Number(amount) === 1 ? noun : plural}`;
-}
-
-/** Returns a size such as `512 B` or `1.5 MiB`. */
-export function size(bytes: number): string {
-  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
-  return power === 0 ? `${bytes} B` : `${(bytes / 1024 ** power).toFixed(1)} ${' KMGT'[power]}iB`;
-}
+export { count, shellWord, size } from '@conclave/wire/internal/text';
 
 /** Returns a duration in its two largest units, such as `350ms`, `42s` or `3h5m`. */
 export function duration(ms: number): string {
@@ -97,5 +87,5 @@ export function moment(time: string | null | undefined): Text {
 
 /** Returns a process such as `cart on web-3, pid 41`. */
 export function processName(process: ProcessInfo | null | undefined): Text {
-  return process ? `${process.application} on ${process.host}, pid ${process.pid}` : tinted('dim', 'unknown');
+  return process ? nameOf(process) : tinted('dim', 'unknown');
 }
