@@ -17,7 +17,7 @@ export {
   typeOf,
   within,
 } from '@conclave/wire';
-export { decodeText, isLoopback, textEncodingOf, withoutPasswords } from '@conclave/wire/internal/text';
+export { decodeText, isLoopback, passwordsIn, textEncodingOf, withoutLogin, withoutPasswords } from '@conclave/wire/internal/text';
 export { retry } from './call/retry.ts';
 export { connectOptions } from './call-options.ts';
 export type { ClientContext, StartSpan, WorkSpan } from './client-context.ts';

@@ -28,16 +28,33 @@ export function isLoopback(host: string): boolean {
   return /^(?:localhost|::1|(?:::ffff:)?127(?:\.\d{1,3}){3})$/i.test(host.replace(/^\[(.*)\]$/, '$1'));
 }
 
-/** Hides the passwords of the URLs in a message. A password may contain an `@`, so it reaches to the last one of its word. */
-export function withoutPasswords(message: string): string {
-  // One pattern for the whole URL would take quadratic time on a long word.
-  return message.replaceAll(/\S+/g, (word) => {
-    const user = /:\/\/[^:/@]*:/.exec(word);
-    if (user === null) return word;
-    const start = user.index + user[0].length;
-    const end = word.lastIndexOf('@');
-    return end < start ? word : `${word.slice(0, start)}***${word.slice(end)}`;
-  });
+/** Matches the user of a URL, also in a key, where the recipes have escaped its slashes. An IPv6 address is no user. */
+const user = String.raw`(?<=://)(?!\[[\da-f]*:)[^/:]*|(?<=:%2F%2F)(?:(?!%2F)[^/:])*`;
+const loginUnless = (exception: string): RegExp => new RegExp(`(${user})(?::${exception}(.*))?@`, 'gis');
+/** Matches the login of a URL, with its user and its password as groups. A password may contain an `@`, so it reaches to the last one. */
+const login = loginUnless('');
+/** The same, without a host and a port that an `@` follows, as in `https://shop:8080/ada@example.com`. */
+const certainLogin = loginUnless(String.raw`(?!\d{1,5}(?:[/?]|%2F))`);
+/** Matches a word up to its last `@`. On a long text without one, the search for a login would take quadratic time. */
+const upToAt = /(?<!\S)\S*@/g;
+
+/** Hides the passwords of the URLs in a text. @param sparesPorts - keeps a password that may also be a port and a path */
+export function withoutPasswords(text: string, { sparesPorts }: { readonly sparesPorts?: boolean } = {}): string {
+  const hidden = (all: string, name: string, password?: string): string => (password ? `${name}:***@` : all);
+  return text.replace(upToAt, (word) => word.replace(sparesPorts ? certainLogin : login, hidden));
+}
+
+/** Returns the passwords of the URLs in a text. */
+export function passwordsIn(text: string): string[] {
+  return (text.match(upToAt) ?? []).flatMap((word) => [...word.matchAll(certainLogin)].flatMap(([, , password]) => password || []));
+}
+
+/** Returns an address or an id without its user and password. It needs no scheme, as in `ada:password@db`. */
+export function withoutLogin(address: string): string {
+  const end = address.lastIndexOf('@') + 1;
+  const start = address.slice(0, end);
+  const isBareLogin = /^[^/:@]*:(?!\/|\d{1,5}[/?])/.test(start) && !start.includes('://');
+  return (isBareLogin ? '' : start.replace(certainLogin, '')) + address.slice(end);
 }
 
 /** Returns the milliseconds of a duration such as `1h30m` or `1.5s`, or undefined. @param unitsMs - the units that are allowed */

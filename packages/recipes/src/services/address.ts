@@ -1,10 +1,6 @@
 import { isIP } from 'node:net';
+import { withoutLogin } from '@conclave/sdk/internal';
 import { invalidArgument } from '../core/errors.ts';
-
-/** Returns an address or id for messages, without the user and password that a URL may contain. */
-export function withoutLogin(address: string): string {
-  return address.replace(/(?<=:\/\/)[^/]*@|^[^/:@]*:[^/]*@/, '');
-}
 
 /** Returns whether the host of a URL is an IP address. */
 export function hasIpHost({ hostname }: URL): boolean {

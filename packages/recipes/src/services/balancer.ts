@@ -1,5 +1,4 @@
-import { Backoff } from '@conclave/sdk/internal';
-import { withoutLogin } from './address.ts';
+import { Backoff, withoutLogin } from '@conclave/sdk/internal';
 import type { Instance } from './instance.ts';
 import type { ListedInstance } from './instance-view.ts';
 import { hashOf } from './key-hash.ts';

@@ -1,5 +1,5 @@
 import type { BodyResult, ConclaveError, Feed, InvalidEntry, Namespace, TypedBody } from '@conclave/sdk';
-import { LiveValue, notGenerator, resultOf } from '@conclave/sdk/internal';
+import { LiveValue, notGenerator, resultOf, withoutLogin } from '@conclave/sdk/internal';
 import type { StartOptions } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import type { Health } from '../core/health-checker.ts';
@@ -7,7 +7,6 @@ import type { ProcessInfo } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { closedSignalOf } from '../core/offline.ts';
 import { anything, OptionTable, shared } from '../core/options.ts';
-import { withoutLogin } from './address.ts';
 import { Attempt } from './attempt.ts';
 import { type AddressCheck, Balancer } from './balancer.ts';
 import type { Instance } from './instance.ts';

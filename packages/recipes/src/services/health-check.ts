@@ -1,9 +1,8 @@
 import type { Namespace } from '@conclave/sdk';
-import { handedOut, pause } from '@conclave/sdk/internal';
+import { handedOut, pause, withoutLogin } from '@conclave/sdk/internal';
 import { invalidArgument } from '../core/errors.ts';
 import { failureWithin } from '../core/failure-reason.ts';
 import { type BoundCheck, type CheckSettings, type HealthTiming, toCheckSettings } from '../core/health-checker.ts';
-import { withoutLogin } from './address.ts';
 
 /** Argument of a function that checks the health of an instance. */
 export interface HealthContext {

@@ -1,9 +1,9 @@
 import { ConclaveError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
-import { describeError, sleep } from '@conclave/sdk/internal';
+import { describeError, sleep, withoutLogin } from '@conclave/sdk/internal';
 import { claimCache } from '../core/files/cache-claims.ts';
 import { parseJson } from '../core/json-text.ts';
 import { ResilientView, type ResilientViewStart } from '../core/resilient-view.ts';
-import { unreachableBecause, withoutLogin } from './address.ts';
+import { unreachableBecause } from './address.ts';
 import { type Instance, type InstanceValues, misspeltIn, toInstance } from './instance.ts';
 import { InstanceCache } from './instance-cache.ts';
 import { homeOf, misplacedBecause, overridesOf, type ServiceLayout } from './layout.ts';

@@ -1,6 +1,6 @@
 import { hash } from 'node:crypto';
 import { ConclaveError, type Feed, isConclaveError, isRetryable, type Namespace, type RequestOptions, type Session } from '@conclave/sdk';
-import { LiveValue, Overdue, onAbort, sleep, withCaller } from '@conclave/sdk/internal';
+import { LiveValue, Overdue, onAbort, sleep, withCaller, withoutLogin } from '@conclave/sdk/internal';
 import { beforeClose } from '../core/closing.ts';
 import { type Health, HealthChecker } from '../core/health-checker.ts';
 import { processOf } from '../core/identity.ts';
@@ -11,7 +11,7 @@ import { lendToMarks } from '../core/presence/leased-presence.ts';
 import { type OwnInstance, ownInstances } from '../core/presence/own-instances.ts';
 import { Presence, presenceKeysOf } from '../core/presence/presence.ts';
 import { isTimeout } from '../core/time.ts';
-import { assertReachable, withoutLogin } from './address.ts';
+import { assertReachable } from './address.ts';
 import { assertCheckable, checkAt, type HealthSettings, lastingFailure } from './health-check.ts';
 import { HeldEntry } from './held-entry.ts';
 import { givenInstance, type InstanceState, type InstanceValues, valueRules } from './instance.ts';

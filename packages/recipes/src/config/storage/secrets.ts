@@ -1,4 +1,5 @@
 import { isConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { passwordsIn } from '@conclave/sdk/internal';
 import { journalRoot, readEntry } from '../../core/journal/journal.ts';
 import { parseJson } from '../../core/json-text.ts';
 import { type Listing, type Problem, readListing } from '../../core/listings/listing.ts';
@@ -47,14 +48,8 @@ const textName = new RegExp(
 );
 /** Matches a name of a secret number. A name such as `maxTokens` or `passwordMinLength` is none. */
 const numberName = new RegExp(`(?:passw(?:or)?d|passphrase|secret|token|(?:^|_)(?:pass|pwd|pin|${keyWords}))$`);
-/** Matches a URL up to its password, also in a key, where the recipes have escaped its slashes. Leaves out a host with a port. */
-export const beforePassword: string = String.raw`:(?://[^\s/:]{0,256}:(?!\d{1,5}[/?])|%2F%2F(?:(?!%2F)[^\s/:]){0,256}:(?!\d{1,5}(?:%2F|[/?])))`;
-/** Match a password in a URL, a secret in a query, a connection string or broken JSON, and a private key. */
-const secretTexts = [
-  new RegExp(String.raw`${beforePassword}[^\s@]{1,1024}@`),
-  /(?:passw(?:or)?d|pwd|secret|token|(?:api|access|account|private)[_-]?key)\\?["']? ?[=:]/i,
-  /PRIVATE KEY-----/,
-];
+/** Match a secret in a query, a connection string or broken JSON, and a private key. */
+const secretTexts = [/(?:passw(?:or)?d|pwd|secret|token|(?:api|access|account|private)[_-]?key)\\?["']? ?[=:]/i, /PRIVATE KEY-----/];
 
 /** Returns whether a value has a secret by one of its names, or by its content. */
 export function looksSecret(path: Path, value: unknown): boolean {
@@ -80,7 +75,8 @@ function hasSecret(path: Path, value: unknown): boolean {
   if (typeof value === 'object' && value !== null)
     return Object.entries(value).some(([name, part]) => hasSecret(Array.isArray(value) ? path : [...path, name], part));
   const words = (name: string): string => name.replaceAll(/(?<=[a-z\d])(?=[A-Z])|[^a-zA-Z]+/g, '_').toLowerCase();
-  if (typeof value === 'string') return secretTexts.some((one) => one.test(value)) || textName.test(words(path.join('.')));
+  if (typeof value === 'string')
+    return passwordsIn(value).length > 0 || secretTexts.some((one) => one.test(value)) || textName.test(words(path.join('.')));
   return (typeof value === 'number' || typeof value === 'bigint') && numberName.test(words(path.at(-1) ?? ''));
 }
 

@@ -1,5 +1,6 @@
 import { unescape as decoded } from 'node:querystring';
 import { inspect } from 'node:util';
+import { passwordsIn } from '@conclave/sdk/internal';
 import { isTooDeep, leavesOf } from './setting.ts';
 
 /** Length from which a part of a text counts as a quote of it. */
@@ -62,9 +63,9 @@ function partsOf(texts: readonly string[]): Parts {
     }
   };
   for (const text of new Set(texts)) {
-    const [, password] = /:\/\/[^\s/:]{0,256}:(?!\d{1,5}[/?])(\S{1,1024})@/.exec(text) ?? [];
-    add(text, password === undefined ? partLength : urlPartLength);
-    if (password !== undefined) for (const form of [password, decoded(password)]) add(form, partLength);
+    const passwords = passwordsIn(text);
+    add(text, passwords.length === 0 ? partLength : urlPartLength);
+    for (const form of passwords.flatMap((password) => [password, decoded(password)])) add(form, partLength);
   }
   return parts;
 }

@@ -1,11 +1,11 @@
 import { isDeepStrictEqual } from 'node:util';
-import { beforePassword, contentLooksSecret, looksSecret } from '../../config/storage/secrets.ts';
+import { withoutPasswords } from '@conclave/sdk/internal';
+import { contentLooksSecret, looksSecret } from '../../config/storage/secrets.ts';
 import { isPlain } from '../../config/values/setting.ts';
 import { summarizeFlagEdit } from '../../flags/editing/change-summary.ts';
 import { flagsRoot } from '../../flags/layout.ts';
 
 const mask = '(secret)';
-const urlPassword = new RegExp(String.raw`(${beforePassword})\S{1,1024}@`, 'g');
 /** Fields with data of the application, within which names such as `password` count. */
 const dataFields = new Set(['value', 'metadata', 'variants']);
 /** Fields that identify something, such as the lock `token:42`. They lose only the password of a URL. */
@@ -98,7 +98,8 @@ function inData(value: unknown, path: readonly string[]): unknown {
 function inText(text: string): string {
   if (!looksSecret([], text)) return text;
   // The rest of a URL says where a leader or an instance is.
-  return looksSecret([], text.replace(urlPassword, '://')) ? mask : withoutPassword(text);
+  const shown = withoutPassword(text);
+  return looksSecret([], shown.replaceAll(':***@', '@')) ? mask : shown;
 }
 
 /** Returns whether an object is an error or a problem of a listing, whose message is a sentence of ours. */
@@ -117,7 +118,7 @@ function inSentence(text: string): string {
 }
 
 function withoutPassword(text: string): string {
-  return text.replace(urlPassword, '$1***@');
+  return withoutPasswords(text, { sparesPorts: true });
 }
 
 function parsed(text: string): unknown {

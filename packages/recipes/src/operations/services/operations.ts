@@ -1,5 +1,5 @@
 import { ConclaveError, type Feed, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
-import { nearest } from '@conclave/sdk/internal';
+import { nearest, withoutLogin } from '@conclave/sdk/internal';
 import { namePart, type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { toLine } from '../../core/failure-reason.ts';
@@ -14,7 +14,6 @@ import { filterRules, type NameFilter, Selection } from '../../core/listings/nam
 import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
 import { aRevision, assertValue, type CallOptions, OptionTable, rule } from '../../core/options.ts';
 import { presenceKeysOf, presenceRootOf, warnOfRecord } from '../../core/presence/presence.ts';
-import { withoutLogin } from '../../services/address.ts';
 import { givenInstance, overrideIn } from '../../services/instance.ts';
 import {
   aLayout,

@@ -1,9 +1,9 @@
 import type { JsonValue, KeyValue } from '@conclave/sdk';
+import { withoutLogin } from '@conclave/sdk/internal';
 import { nameOfPart, namePart } from '../../core/arguments.ts';
 import type { Health } from '../../core/health-checker.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import { type Problem, parseRecord } from '../../core/listings/listing.ts';
-import { withoutLogin } from '../../services/address.ts';
 import { type InstanceState, type InstanceValues, misspeltIn, toInstance } from '../../services/instance.ts';
 import { misplacedBecause, ownLayout, type ServiceLayout, servicesRoot } from '../../services/layout.ts';
 import {
