@@ -61,6 +61,7 @@ export class Context {
     this.options = options;
     this.terminal = terminal;
     this.signal = signal;
+    terminal.showsPasswords = options.reveal === true;
   }
 
   /** Options for every request. */

@@ -1,4 +1,4 @@
-// Marks a secret in each way, lets the service quote it, and searches everything that a read-only person can get.
+// Plants secrets in every recipe, and in settings in each way to mark them. Searches every command, feed and webhook message.
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { dashboard } from '@conclave/dashboard';
@@ -13,10 +13,10 @@ import { z } from 'zod';
 import { calls } from '../../../packages/dashboard/src/calls.ts';
 import { feeds } from '../../../packages/dashboard/src/feeds.ts';
 import { inProcess } from '../cli/conclave.ts';
+import { commandPaths, linesOf, plannedLines, plantEverywhere, planted, plantedUrl, withoutStoredText } from './planted-store.ts';
 
 const token = 'a-token-of-some-length';
 const target = { layer: 'service', environment: 'default', service: 'cart' } as const;
-const planted = 'hunter2';
 /** Longer than the reason of a failure, which is cut. */
 const secret = `${planted}-${'x'.repeat(600)}`;
 const copies = 'conclave/last-good/1/';
@@ -133,7 +133,7 @@ async function shopWith(path: string, options: Partial<ConfigOptions> = {}) {
     await eventually('the copy is saved', async () => (await read()).includes(text));
     return await read();
   };
-  return { url, client, ops, set, tried, everything, stored, copyWith, posted, warnings };
+  return { url, client, ops, set, tried, post, feedText, everything, stored, copyWith, posted, warnings };
 }
 
 const leaksIn = (found: Map<string, string>): string[] => [...found].filter(([, text]) => text.includes(planted)).map(([way]) => way);
@@ -213,4 +213,78 @@ test('a value that nobody has marked stays in the messages', async () => {
   expect(processes[0]?.issues).toEqual([{ path: 'login', reason: 'plain-bad is refused' }]);
   await shop.set('login', 'plain');
   expect(await shop.tried({ limit: 2 })).toContain('no entry for plain');
+});
+
+test('every command has a line that meets a planted secret, unless it shows no stored text', () => {
+  const covered = [
+    ...Object.keys(linesOf({ revision: '1', lease: '1', token: '1' })),
+    ...Object.keys(plannedLines),
+    ...withoutStoredText,
+    'watch',
+  ];
+  expect(covered.toSorted()).toEqual([...commandPaths.keys()].toSorted());
+});
+
+test('no command, feed or webhook message shows a secret of any recipe', async () => {
+  const shop = await shopWith('apiKey');
+  await shop.set('apiKey', secret);
+  const ids = await plantEverywhere(shop.url, shop.ops);
+  const found = new Map<string, string>();
+
+  const names = ['shop', 'broker', 'mails', 'tenants', 'api-key', `${plantedUrl}/mails`];
+  const { kvs } = await shop.client.list(prefix(''));
+  const about = { project: 'shop', target, path: 'apiKey', folder: { key: '', keyBase64: null }, key: 'dsn', id: ids.lease };
+  const subjects = [
+    {},
+    target,
+    { kind: 'queues' },
+    ...names.map((name) => ({ ...about, name, text: name, state: 'dead', context: { targetingKey: 'ada' } })),
+  ];
+  for (const [at, subject] of subjects.entries()) {
+    for (const name of Object.keys(feeds)) found.set(`feed ${name} ${at}`, await shop.feedText(name, subject));
+    for (const [name, { need }] of Object.entries(calls))
+      if (need === 'read') found.set(`call ${name} ${at}`, await (await shop.post(name, subject)).text());
+  }
+  for (const { key } of kvs) found.set(`feed key ${key}`, await shop.feedText('key', { key, keyBase64: null, isWhole: true }));
+  const hasValue = (name: string): boolean => subjects.some((_, at) => found.get(`feed ${name} ${at}`)?.includes('"value":'));
+  expect(Object.keys(feeds).filter((name) => !hasValue(name))).toEqual([]);
+
+  const run = async (line: string, stdin: string): Promise<number | null> => {
+    const { stdout, stderr, code } = await inProcess(['--timeout', '60s', ...line.split(' ')], { url: shop.url, stdin }).ended;
+    found.set(`conclave ${line}`, `${found.get(`conclave ${line}`) ?? ''}${stdout}${stderr}`);
+    return code;
+  };
+  const all = Object.entries(linesOf(ids)).flatMap(([path, lines]) =>
+    lines.map((given) => {
+      const [rest = '', stdin = ''] = given.split(' < ');
+      return { path, rest, line: `${path} ${rest}`.trim(), stdin, options: commandPaths.get(path)?.options ?? {} };
+    }),
+  );
+  const changes = all.filter(({ options }) => '--dry-run' in options);
+  for (const { path, rest, line, stdin, options } of all) {
+    const harmless = '--dry-run' in options ? `${line} --dry-run` : line;
+    // A line that finds nothing to show would prove nothing.
+    const code = await run(harmless, stdin);
+    expect.soft([2, 3], `${harmless}: ${found.get(`conclave ${harmless}`)}`).not.toContain(code);
+    // These fail: with an unknown option, and with a name that resembles one with a secret.
+    await run(`${path} --pasword=${planted} ${rest}`.trim(), stdin);
+    if (rest !== '') await run(harmless.replace(`${path} `, `${path} ${plantedUrl.replace(planted, 'hunter3')}/`), stdin);
+  }
+  for (const [path, rest] of Object.entries(plannedLines))
+    await run([path, rest, '--dry-run' in (commandPaths.get(path)?.options ?? {}) && '--dry-run'].filter(Boolean).join(' '), '');
+  const watching = inProcess(['watch', '--prefix', '', '--from', '1', '--timeout', '60s'], { url: shop.url });
+  await watching.until('db/password');
+  watching.signal('SIGINT');
+  found.set('conclave watch', watching.stdout + watching.stderr);
+  // Without a terminal, a command shows its question and fails. One that asks nothing makes its change.
+  for (const { line, stdin, options } of changes) if ('-y, --yes' in options) await run(line, stdin);
+  for (const { line, stdin } of changes) await run(`${line} --yes`, stdin);
+  for (const line of ['changes --limit 200', 'doctor', 'apps shop']) await run(line, '');
+
+  await shop.ops.counters.set('last', 1);
+  await eventually('the webhook has posted all changes', () => shop.posted.join().includes('counter last'));
+  await eventually('the webhook has posted a finding', () => shop.posted.join().includes('dead letter'));
+  found.set('webhook', shop.posted.join('\n'));
+  const leaks = [...found].flatMap(([way, text]) => text.match(new RegExp(`.{0,60}${planted}`))?.map((place) => `${way}: ${place}`) ?? []);
+  expect(leaks).toEqual([]);
 });

@@ -177,6 +177,7 @@ function kindOf({ operator = false, readOnly = false, env, shared }: AddInput): 
 async function handOver({ credentials, ...result }: AccessResult, login: ServiceLogin, cli: Context): Promise<void> {
   if (credentials === null) return;
   const url = login.urlOf(credentials);
+  cli.terminal.showsPasswords = true;
   cli.show({ ...result, url, files: login.files }, url);
   cli.terminal.say(`Added the user "${credentials.username}". Store the URL as its CONCLAVE_URL: the password cannot be shown again.`);
   if (result.access.kind !== 'service')

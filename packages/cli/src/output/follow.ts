@@ -67,7 +67,7 @@ export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Wat
  * of a table follow its header, which is printed again whenever a column grows.
  */
 function changePrinter(terminal: Terminal): (view: View) => Promise<void> {
-  const screen = { columns: Number.POSITIVE_INFINITY, hasColour: false, widths: new Map<string, number[]>() };
+  const screen = { ...terminal.screenOf(), columns: Number.POSITIVE_INFINITY, hasColour: false, widths: new Map<string, number[]>() };
   let earlier: { readonly view: View } | undefined;
   let lastHeader: string | undefined;
   return async (view) => {

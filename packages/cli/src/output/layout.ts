@@ -1,4 +1,5 @@
 import { createRequire } from 'node:module';
+import { withoutPasswords } from '@conclave/wire/internal/text';
 import { type Span, spansOf, type Text, type Tone, tinted, tones } from './text.ts';
 
 /** Rows whose columns are aligned. */
@@ -22,6 +23,8 @@ export interface Screen {
   /** Infinite for a pipe. */
   readonly columns: number;
   readonly hasColour: boolean;
+  /** Default: the passwords of URLs are masked. */
+  readonly showsPasswords?: boolean;
   /** Widths of the tables so far, by their header. With it, columns never narrow from one layout to the next. */
   readonly widths?: Map<string, number[]>;
 }
@@ -54,16 +57,20 @@ export function details(pairs: readonly (readonly [string, Text] | false | undef
   return { rows: pairs.flatMap((pair) => (pair ? [[tinted(tone, pair[0]), pair[1]]] : [])) };
 }
 
-/** Lays a view out. All of its text is escaped. */
+/** Lays a view out. All of its text is escaped, and loses the passwords of URLs. */
 export function linesOf(view: View, screen: Screen): Line[] {
   if (view === false || view === undefined) return [];
   if (typeof view === 'string' || 'tone' in view) return linesOf({ line: view }, screen);
   if ('none' in view) return linesOf(view.none, screen);
   if ('line' in view) {
-    const spans = spansOf(view.line);
+    const spans = spansOn(screen, view.line);
     return [{ text: paint(spans, screen), identity: identityOf(spans) }];
   }
   return 'rows' in view ? gridLines(view, screen) : view.flatMap((part) => linesOf(part, screen));
+}
+
+function spansOn({ showsPasswords }: Screen, text: Text): Span[] {
+  return spansOf(text).map((span) => (showsPasswords ? span : { ...span, text: withoutPasswords(span.text, { sparesPorts: true }) }));
 }
 
 let measure: ((text: string) => number) | undefined;
@@ -82,7 +89,9 @@ const columnMin = 14;
 const paddingMax = 120;
 
 function gridLines({ header, rows }: Grid, screen: Screen): Line[] {
-  const cells = [...(header ? [header.map((title) => tinted('dim', title))] : []), ...rows].map((row) => row.map(spansOf));
+  const cells = [...(header ? [header.map((title) => tinted('dim', title))] : []), ...rows].map((row) =>
+    row.map((cell) => spansOn(screen, cell)),
+  );
   const widths = (header && screen.widths?.getOrInsert(header.join(), [])) ?? [];
   for (const row of cells)
     for (const [at, cell] of row.entries()) widths[at] = Math.max(widths[at] ?? 0, Math.min(paddingMax, spansWidth(cell)));

@@ -38,6 +38,8 @@ export class Terminal {
   readonly host: Host;
   /** Set if stdout failed for another reason than a reader that has gone. */
   outputError: Failure | undefined;
+  /** Set with `--reveal`, and for a login that the user has asked for. */
+  showsPasswords = false;
   /** Rows at the end of the screen that the next output replaces. */
   #live: { readonly stream: Output; readonly rows: number } | undefined;
   #progressAt: number | undefined;
@@ -61,7 +63,7 @@ export class Terminal {
 
   screenOf(stream: Output = this.host.stdout): Screen {
     const columns = stream.isTTY === true ? stream.columns || 80 : Number.POSITIVE_INFINITY;
-    return { columns, hasColour: this.canRedraw(stream) && !this.host.env['NO_COLOR'] };
+    return { columns, hasColour: this.canRedraw(stream) && !this.host.env['NO_COLOR'], showsPasswords: this.showsPasswords };
   }
 
   /** Prints data for people. */
