@@ -81,6 +81,16 @@ test('withoutSecrets hides a summary that quotes the beginning of a secret', () 
   expect(JSON.stringify(withoutSecrets({ ...edit, undoSummary: edit.summary }))).not.toContain('hunter2');
 });
 
+test('withoutSecrets hides the differences of an import by the name of their flag', async () => {
+  await using c = await cluster({ size: 1 });
+  const { flags } = operations(await c.client());
+  await c.run(flags.import('shop', { flags: { 'api-token': 'hunter2' } }));
+  const { differences } = withoutSecrets(await c.run(flags.import('shop', { flags: { 'api-token': 'hunter2-next' } })));
+  expect(differences).toEqual([
+    { kind: 'flag', name: 'api-token', action: 'change', old: '(secret)', value: '(secret)', summary: '(secret)' },
+  ]);
+});
+
 test('withoutSecrets hides the value in the sentences of a plain flag only if it is secret', async () => {
   await using c = await cluster({ size: 1 });
   const { flags } = operations(await c.client());
@@ -90,5 +100,9 @@ test('withoutSecrets hides the value in the sentences of a plain flag only if it
   await c.run(flags.kill('shop', 'api-token'));
   const listed = withoutSecrets(await c.run(flags.list()));
   expect(JSON.stringify([listed, withoutSecrets(imported)])).not.toContain('hunter2');
-  expect(listed.flags.at(-1)?.audience).toBe('30 for everyone.');
+  expect(listed.flags.map(({ audience }) => audience)).toEqual([
+    'Everyone gets the default in the code while the flag is killed; after that, "(secret)" for everyone.',
+    '"postgres://app:***@db/shop" for everyone.',
+    '30 for everyone.',
+  ]);
 });

@@ -2,7 +2,7 @@
 import type { CheckedFlagImport, FlagImport, FlagInfo } from '@conclave/recipes/operations';
 import type { Context } from '../context.ts';
 import { exitCodes, Failure, nearest } from '../failure.ts';
-import { declaredDefault, differenceLines, hiddenDifference, killEffect, manualChangeWarning, summaryLine } from '../output/flags.ts';
+import { declaredDefault, differenceLines, killEffect, manualChangeWarning, summaryLine } from '../output/flags.ts';
 import { count } from '../output/text.ts';
 import { adoptEqualValues } from './changes.ts';
 import { warnIfTurnedOn } from './turned-on.ts';
@@ -27,16 +27,11 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
     throw new Failure('usage', '--wait prunes only if every name is declared: import with --allow-new, deploy, and then prune without it');
   const content = await cli.readBytes(file);
   const { flags } = await cli.operations();
-  const hide = await cli.hider();
   // The warnings quote no value, and one about the flag `password` would be masked as a whole.
-  const hidden = ({ differences, warnings, ...rest }: CheckedFlagImport): CheckedFlagImport => ({
-    ...hide(rest),
-    differences: differences.map((one) => hiddenDifference(one, hide)),
-    ...(warnings && { warnings }),
-  });
+  const hidden = async ({ warnings, ...rest }: CheckedFlagImport) => ({ ...(await cli.forPeople(rest)), ...(warnings && { warnings }) });
   const checks = { wait, allowNew, overwrite, force, protectManual, fileName: file === '-' ? 'the input' : file };
   const planned = await flags.import(project, content, { ...checks, prune, preview: true, ...cli.request });
-  const preview = hidden(planned);
+  const preview = await hidden(planned);
   const stored = (await flags.list({ project, ...cli.request })).flags;
   const ownWarnings = await warningsOf(planned, stored, { wait, isDryRun });
   for (const warning of [...(preview.warnings ?? []), ...ownWarnings]) cli.terminal.warn(warning);
@@ -47,7 +42,7 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
   const options = { ...checks, prune: prune && !preview.isPruneSkipped, ifRevision: preview.revision, ...cli.change };
   const write = () => flags.import(project, content, options);
   if (preview.differences.length === 0 && preview.upgrades !== undefined) {
-    const done = isDryRun ? { revision: '0' } : hidden(await write());
+    const done = isDryRun ? { revision: '0' } : await hidden(await write());
     return cli.show({ ...preview, ...done }, [`${project} matches the file.`, upgradeLine(preview, isDryRun)]);
   }
   if (preview.differences.length === 0) {
@@ -84,7 +79,7 @@ export async function importFlags(input: FlagImportInput, cli: Context): Promise
     );
   }
   if (isHarmless ? cli.isDryRun(plan, { ...preview, ...creation }) : !(await cli.confirm('Import it?', plan, preview))) return;
-  const done = hidden(await write());
+  const done = await hidden(await write());
   cli.show({ ...preview, ...done, ...creation }, [
     `Made ${count(done.differences.length, 'change')} in ${place} (revision ${done.revision}):`,
     done.differences.map(summaryLine),

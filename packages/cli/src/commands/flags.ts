@@ -5,16 +5,7 @@ import type { Context } from '../context.ts';
 import { assertPermitted, Failure, failureOf, nearest, notFound } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
-import {
-  differenceLines,
-  evaluations,
-  flagDetails,
-  hiddenDifference,
-  isRemoved,
-  killEffect,
-  overview,
-  summaryLine,
-} from '../output/flags.ts';
+import { differenceLines, evaluations, flagDetails, isRemoved, killEffect, overview, summaryLine } from '../output/flags.ts';
 import { details, type View } from '../output/layout.ts';
 import { brief, count, jsonText, shellWord } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
@@ -447,15 +438,14 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
     throw error;
   });
   const [difference] = preview.differences;
-  const hide = await cli.hider();
-  const shown = brief(JSON.stringify(hide({ name: flag, definition: null, value }).value));
+  const shown = brief(JSON.stringify((await cli.forPeople({ name: flag, definition: null, value })).value));
   const data = { flag: old ?? null, definition: difference?.value ?? old?.definition };
   if (listed !== undefined) warnIfKilled(listed, 'value', cli);
   if (difference === undefined) {
     const same = `${flag} in ${project} is ${shown} already.`;
     if (!cli.isDryRun(same, data)) cli.show({ revision: '0' }, same);
   } else {
-    const hidden = hiddenDifference(difference, hide);
+    const hidden = await cli.forPeople(difference);
     const step = `${flag} in ${all.flags.length === 0 ? 'the new project ' : ''}${project} with ${shown} for everyone`;
     const risk = old && riskOfValue(old);
     const plan = [`This ${old ? 'replaces' : 'creates'} ${step}.`, risk, differenceLines([hidden])];
@@ -586,8 +576,7 @@ async function differenceOf({ project, flag }: Named, definition: FlagDefinition
   const { flags } = await cli.operations();
   try {
     const { differences } = await flags.import(project, { flags: { [flag]: definition } }, { preview: true, ...cli.request });
-    const hide = await cli.hider();
-    return differences.map((one) => summaryLine(hiddenDifference(one, hide)));
+    return (await cli.forPeople(differences)).map(summaryLine);
   } catch (error) {
     const { kind, message } = failureOf(error);
     if (kind !== 'usage') throw error;

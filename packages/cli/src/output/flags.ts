@@ -88,22 +88,7 @@ export function evaluations({ flags, evaluators }: FlagList, context: FlagContex
   return table(['FLAG', 'VALUE', 'VARIANT', 'WHY'], rows, 'There is no such flag.');
 }
 
-/** Returns a difference without secrets. If it changes one, it loses both definitions and all words about them. */
-export function hiddenDifference(difference: FlagDifference, hide: <T>(result: T) => T): FlagDifference {
-  const { kind, name, action, old, value, summary } = difference;
-  const text = (json: unknown): string | null => (json === null ? null : JSON.stringify(json));
-  // Wraps the difference as a journal edit, the only shape in which `hide` also recognises a secret by the flag's name.
-  const key = `conclave/flags/1/project/${kind}/${name}`;
-  const edit = hide({ name, key, old: text(old), value: text(value), hidden: null as string | null, summary: summary ?? '' });
-  if (edit.hidden === null && edit.value === text(value)) return hide(difference);
-  // Only the variants are masked, because the difference leaves them as they are.
-  if (edit.hidden === null)
-    return { kind, name: edit.name, action, old: JSON.parse(`${edit.old}`), value: JSON.parse(`${edit.value}`), summary: edit.summary };
-  const masked = (json: unknown): string | null => (json === null ? null : edit.summary);
-  return { kind, name: edit.name, action, old: masked(old), value: masked(value), summary: edit.summary };
-}
-
-/** Shows differences that have passed {@link hiddenDifference}, each with its sentences and values. */
+/** Shows differences that are masked already, each with its sentences and values. */
 export function differenceLines(differences: readonly FlagDifference[]): View {
   return differences.map((difference) => {
     const { kind, old, value, oldAudience, audience } = difference;

@@ -49,10 +49,7 @@ export function audienceOf(flag: FlagDefinition, rules: readonly FlagRule[], sta
   return `${clauses.charAt(0).toUpperCase()}${clauses.slice(1)}.`;
 }
 
-/**
- * Puts the value of a plain flag into its sentence, in place of the name of its only variant. The value may be secret, so `withoutSecrets`
- * masks it again if it masks the definition.
- */
+/** Puts the value of a plain flag into its sentence, in place of the name of its only variant. */
 export function withPlainValue(audience: string, flag: FlagDefinition | null): string {
   if (flag?.defaultVariant !== 'fixed' || JSON.stringify(flag.targeting ?? {}) !== '{}') return audience;
   const value = JSON.stringify(Object(flag.variants).fixed ?? null);
@@ -60,7 +57,7 @@ export function withPlainValue(audience: string, flag: FlagDefinition | null): s
   return audience.replace('"fixed" for everyone', () => `${shown} for everyone`);
 }
 
-/** Adds what applications declare to the sentence of a flag that is disabled or invalid. Keeps its end, where `withoutSecrets` finds a value. */
+/** Adds what applications declare to the sentence of a flag that is disabled or invalid. */
 export function withDeclaredDefaults(audience: string, declared: string): string {
   return audience.replace(callersDefault, () => `${callersDefault} (${declared})`);
 }

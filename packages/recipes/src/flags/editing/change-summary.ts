@@ -51,12 +51,17 @@ function targetingOf(flag: Partial<FlagDefinition>): unknown {
   return flag.targeting ?? {};
 }
 
+function sentenceOf(stored: object | undefined): string | undefined {
+  return audienceIn(stored, false)?.slice(0, -1);
+}
+
 /** Says who gets a flag. Returns undefined for an evaluator. */
-export function sentenceOf(stored: object | undefined): string | undefined {
-  if (stored === undefined || !('variants' in stored)) return undefined;
+export function audienceIn(stored: unknown, isKilled: boolean): string | undefined {
+  const flag: FlagDefinition = Object(stored);
+  if (!('variants' in flag)) return undefined;
   try {
-    const flag = stored as FlagDefinition;
-    return withPlainValue(audienceOf(flag, rulesOf(flag), flag.state === 'DISABLED' ? 'disabled' : undefined), flag).slice(0, -1);
+    const state = isKilled ? 'killed' : flag.state === 'DISABLED' ? 'disabled' : undefined;
+    return withPlainValue(audienceOf(flag, rulesOf(flag), state), flag);
   } catch {
     // Other clients may write invalid flags, which are then shown as JSON.
     return undefined;

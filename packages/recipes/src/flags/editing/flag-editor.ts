@@ -16,8 +16,8 @@ import type { FlagDefinition } from '../definition/flag-definition.ts';
 import type { FlagCompiler } from '../evaluation/flag-compiler.ts';
 import { type FlagLayout, flagsRoot, placeOf } from '../layout.ts';
 import { reportsIn, type Use } from '../report.ts';
-import { audienceOf, withPlainValue } from './audience.ts';
-import { sentenceOf, summarizeFlagEdit } from './change-summary.ts';
+import { audienceOf } from './audience.ts';
+import { audienceIn, summarizeFlagEdit } from './change-summary.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
 import { assertNoBareWords, type FlagContent, fromKilled, type ParsedFlagFile, slipReason, slipsIn } from './flag-file.ts';
 import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
@@ -643,11 +643,4 @@ function withAudiences(difference: FlagDifference, wasKilled: boolean, isKilled:
   const oldAudience = audienceIn(difference.old, wasKilled);
   const audience = audienceIn(difference.value, isKilled);
   return { ...difference, ...(oldAudience !== undefined && { oldAudience }), ...(audience !== undefined && { audience }) };
-}
-
-function audienceIn(stored: JsonValue, isKilled: boolean): string | undefined {
-  const flag: FlagDefinition = Object(stored);
-  if (sentenceOf(flag) === undefined) return undefined;
-  const state = isKilled ? 'killed' : flag.state === 'DISABLED' ? 'disabled' : undefined;
-  return withPlainValue(audienceOf(flag, rulesOf(flag), state), flag);
 }

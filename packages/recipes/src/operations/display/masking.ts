@@ -2,8 +2,20 @@ import { isDeepStrictEqual } from 'node:util';
 import { withoutPasswords } from '@conclave/sdk/internal';
 import { contentLooksSecret, looksSecret } from '../../config/storage/secrets.ts';
 import { isPlain } from '../../config/values/setting.ts';
-import { summarizeFlagEdit } from '../../flags/editing/change-summary.ts';
+import type { ChangeEdit } from '../../core/journal/history.ts';
+import { withDeclaredDefaults } from '../../flags/editing/audience.ts';
+import { audienceIn, summarizeFlagEdit } from '../../flags/editing/change-summary.ts';
+import type { FlagDifference } from '../../flags/editing/flag-editor.ts';
+import type { FlagInfo } from '../../flags/editing/flag-info.ts';
 import { flagsRoot } from '../../flags/layout.ts';
+
+type Fields = Readonly<Partial<Record<string, unknown>>>;
+
+/** Value before and after a change. */
+interface Sides<Value> {
+  readonly old: Value;
+  readonly value: Value;
+}
 
 const mask = '(secret)';
 /** Fields with data of the application, within which names such as `password` count. */
@@ -30,60 +42,80 @@ function inResult(part: unknown, field: string, owner: readonly string[]): unkno
   if (typeof part === 'string') return nameField.test(field) ? withoutPassword(part) : inText(part);
   if (Array.isArray(part)) return part.map((one) => inResult(one, field, owner));
   if (typeof part !== 'object' || part === null || Object.getPrototypeOf(part) !== Object.prototype) return part;
-  const { name, key, definition, hidden, action, old, value } = part as Record<string, unknown>;
-  if (isFailure(part)) return { ...(inResult({ ...part, message: null }, field, owner) as object), message: inSentence(part.message) };
-  const isEdit = hidden === null && typeof key === 'string' && old !== undefined;
-  if (isEdit && [old, value].some((text) => typeof text === 'string' && contentLooksSecret(key, `${name}`, parsed(text)))) {
-    const rest = inResult({ ...part, old: null, value: null, hidden: 'secret', ...summariesOf(part, true) }, field, owner) as object;
-    return { ...rest, ...(key.startsWith(flagsRoot) && ruleEditOf(part)) };
-  }
-  const own = definition !== undefined && action === undefined ? [`${name}`] : owner;
-  const entries = Object.entries(part).map(([inner, one]) => {
-    // These were judged above. As plain text, a variant named `password` would look like the assignment of one.
-    if (isEdit && key.startsWith(flagsRoot) && (inner === 'old' || inner === 'value') && typeof parsed(`${one}`) === 'object')
-      return [inner, one];
-    const isData = dataFields.has(inner) && !isEdit;
-    return [
-      inner,
-      isData ? inData(one, inner === 'metadata' ? [] : own) : inResult(one, inner, inner === 'rules' || inner === 'targeting' ? [] : own),
-    ];
-  });
-  const shown = Object.fromEntries(entries);
-  // The sentence of a plain flag quotes the beginning of its value.
-  if (typeof shown.audience === 'string' && !isDeepStrictEqual(plainValueIn(shown.definition), plainValueIn(definition)))
-    shown.audience = `${Object(part).audience}`.replace(
-      /^((?:Everyone gets|Off for) .*?; after that, )?.*(?= for everyone\.$)/s,
-      `$1"${mask}"`,
-    );
-  if (old === undefined) return shown;
-  return { ...shown, ...summariesOf(part, !isDeepStrictEqual([shown.old, shown.value], [old, value])) };
+  const { kind, key, definition, hidden, action, old } = part as Fields;
+  if (isFailure(part)) return { ...inFields({ ...part, message: null }, owner), message: inSentence(part.message) };
+  if (definition !== undefined && action === undefined) return inFlag(part as FlagInfo);
+  if (old === undefined) return inFields(part, owner);
+  if (hidden === null && typeof key === 'string') return inEdit(part as ChangeEdit);
+  if (kind === 'flag' || kind === 'evaluator') return inFlagDifference(part as FlagDifference);
+  return withSides(part, { old: inResult(old, 'old', owner), value: inData(Object(part).value, owner) });
 }
 
-/** Returns the fields of an edit that leaves the secret variants of a flag as they are, with only these masked. Otherwise undefined. */
-function ruleEditOf({ name, old, value, summary, undoSummary }: Partial<Record<string, unknown>>): object | undefined {
+function inFields(part: object, owner: readonly string[]): Fields {
+  const entries = Object.entries(part).map(([field, one]) => {
+    const own = field === 'metadata' || field === 'rules' || field === 'targeting' ? [] : owner;
+    return [field, dataFields.has(field) ? inData(one, own) : inResult(one, field, own)];
+  });
+  return Object.fromEntries(entries);
+}
+
+/** Masks the definition of a flag, and words its sentence from what is left. */
+function inFlag(flag: FlagInfo): Fields {
+  const { name, state, definition, audience, declaredDefaults } = flag;
+  const shown = inFields(flag, [`${name}`]);
+  if (audience === undefined || isDeepStrictEqual(shown['definition'], definition)) return shown;
+  const sentence = audienceIn(shown['definition'], state === 'killed') ?? mask;
+  return {
+    ...shown,
+    audience: state === 'disabled' && declaredDefaults ? withDeclaredDefaults(sentence, declaredDefaults.text) : sentence,
+  };
+}
+
+/**
+ * Returns a change with masked values. If they differ from its own, its summaries are made from them: a summary quotes the beginning of a
+ * value, which may be too short to be recognised as a secret.
+ */
+function withSides<Value>(change: object, sides: Sides<Value>, summarize: (sides: Sides<Value>) => string = () => mask): Fields {
+  const { old, value, summary, undoSummary } = change as Fields;
+  const isSame = isDeepStrictEqual({ old, value }, sides);
+  return {
+    ...inFields({ ...change, old: null, value: null }, []),
+    ...sides,
+    ...(summary !== undefined && { summary: isSame ? summary : summarize(sides) }),
+    ...(undoSummary !== undefined && { undoSummary: isSame ? undoSummary : summarize({ old: sides.value, value: sides.old }) }),
+  };
+}
+
+function inEdit(edit: ChangeEdit): Fields {
+  const { name, key, old, value } = edit;
+  const isOfFlag = key.startsWith(flagsRoot);
+  if ([old, value].some((text) => typeof text === 'string' && contentLooksSecret(key, `${name}`, parsed(text)))) {
+    const sides = isOfFlag ? withMaskedVariants(edit) : undefined;
+    return sides ? withSides(edit, sides, summarizeFlagEdit) : { ...withSides(edit, { old: null, value: null }), hidden: 'secret' };
+  }
+  // A flag was judged above. As plain text, a variant named `password` would look like the assignment of one.
+  const shown = (text: string | null): unknown => (isOfFlag && typeof parsed(`${text}`) === 'object' ? text : inResult(text, '', []));
+  return withSides(edit, { old: shown(old), value: shown(value) });
+}
+
+/** Masks only the variants of a flag, if they are its only secret and the edit leaves them as they are. Otherwise returns undefined. */
+function withMaskedVariants({ name, old, value }: ChangeEdit): Sides<string> | undefined {
   const before = parsed(`${old}`);
   const after = parsed(`${value}`);
   if (!isPlain(before) || !isPlain(after) || !isDeepStrictEqual(before['variants'], after['variants'])) return undefined;
   if ([before, after].some((flag) => looksSecret([], { ...flag, variants: null }))) return undefined;
   const variants = inData(after['variants'], [`${name}`]);
-  const edit = { old: JSON.stringify({ ...before, variants }), value: JSON.stringify({ ...after, variants }) };
-  return {
-    ...edit,
-    hidden: null,
-    ...(summary !== undefined && { summary: summarizeFlagEdit(edit) }),
-    ...(undoSummary !== undefined && { undoSummary: summarizeFlagEdit({ old: edit.value, value: edit.old }) }),
-  };
+  return { old: JSON.stringify({ ...before, variants }), value: JSON.stringify({ ...after, variants }) };
 }
 
-function plainValueIn(definition: unknown): unknown {
-  const { variants } = Object(definition);
-  return typeof variants === 'object' ? variants?.fixed : variants;
-}
-
-/** Returns the summaries of an edit. They quote the beginning of its values, which may be too short to be recognised as a secret. */
-function summariesOf(edit: object, isSecret: boolean): object {
-  const summaries = Object.entries(edit).filter(([field]) => /^(summary|undoSummary|audience|oldAudience)$/.test(field));
-  return Object.fromEntries(summaries.map(([field, text]) => [field, isSecret ? mask : /udience$/.test(field) ? inText(`${text}`) : text]));
+/** Masks a difference of an import like the edit that it makes. One with a secret loses its sentences. */
+function inFlagDifference(difference: FlagDifference): Fields {
+  const { kind, name, action, old, value, summary = '' } = difference;
+  const textOf = (json: unknown): string | null => (json === null ? null : JSON.stringify(json));
+  const edit = inEdit({ name, key: `${flagsRoot}project/${kind}/${name}`, old: textOf(old), value: textOf(value), hidden: null, summary });
+  if (edit['hidden'] === null && edit['value'] === textOf(value)) return withSides(difference, { old, value });
+  const shown = (side: keyof Sides<unknown>): unknown => (difference[side] === null ? null : parsed(`${edit[side] ?? mask}`));
+  return { kind, name: edit['name'], action, old: shown('old'), value: shown('value'), summary: edit['summary'] };
 }
 
 function inData(value: unknown, path: readonly string[]): unknown {
