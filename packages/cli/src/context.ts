@@ -32,6 +32,9 @@ function withDenialsJoined(problems: readonly Problem[]): Problem[] {
 
 type Hider = <T>(result: T) => T;
 
+/** View without stored text, or a function that draws one from data whose secrets are masked. */
+type Drawing<T> = View | ((shown: T) => View);
+
 /** Store, terminal and common options of one run of a command. */
 export class Context {
   readonly options: CommonInput;
@@ -55,7 +58,7 @@ export class Context {
   #naming: Promise<void> | undefined;
   #client: Promise<Client> | undefined;
   /** Hides secrets, once the operations are loaded. */
-  #hide: Hider = (result) => result;
+  #hide: Hider | undefined;
 
   constructor(options: CommonInput, terminal: Terminal, signal: AbortSignal) {
     this.options = options;
@@ -97,12 +100,13 @@ export class Context {
   }
 
   /** Prints a result: the data with `--json`, else the view. Reports the `problems` of the data. */
-  show(data: unknown, view: View): void {
+  show<T>(data: T, drawing: Drawing<T>): void {
+    const view = this.#viewOf(data, drawing);
     this.soundsComplete ||= saysNone(view);
     if (this.options.json === true) this.terminal.printJson(data);
     else this.terminal.print(view);
     const { problems = [] } = Object(data) as Partial<Listing>;
-    for (const notice of noticesOf({ problems: withDenialsJoined(this.#hide(problems)) })) this.terminal.warn(notice);
+    for (const notice of noticesOf({ problems: withDenialsJoined(this.#hide?.(problems) ?? problems) })) this.terminal.warn(notice);
     this.suggestPrefix(problems);
   }
 
@@ -136,29 +140,28 @@ export class Context {
   }
 
   /** Shows a list once, or with `--watch` until Ctrl-C. Returns the last result. */
-  async list<T extends Partial<Listing>>(given: List<T>): Promise<T | undefined> {
+  async list<T extends Partial<Listing>>(list: List<T>): Promise<T | undefined> {
     const hide = await this.hider();
-    const list: List<T> = { ...given, view: (result) => given.view(hide(result)) };
     if (this.options.watch === true) {
       // The list may become empty at any time, and must not wait for the roles.
       this.soundsComplete = true;
       void this.nameOtherNamespaces();
-      return await follow(list, this, hide);
+      return await follow({ ...list, view: (result) => list.view(hide(result)) }, this, hide);
     }
     const whole = await list.read();
     const result = list.select?.(whole) ?? whole;
-    this.show(result, list.view(result));
+    this.show(result, list.view);
     return result;
   }
 
-  /** Returns a result without its secrets, for a view. `list` does this by itself. */
+  /** Returns a result without its secrets, for a warning, an error, or a view of other data than `--json` prints. */
   async forPeople<T>(result: T): Promise<T> {
     return (await this.hider())(result);
   }
 
   /** Returns the function behind `forPeople`, which hides nothing with `--reveal`. */
   async hider(): Promise<Hider> {
-    if (this.options.reveal !== true) this.#hide = (await import('@conclave/recipes/operations')).withoutSecrets;
+    this.#hide ??= this.options.reveal === true ? (result) => result : (await import('@conclave/recipes/operations')).withoutSecrets;
     return this.#hide;
   }
 
@@ -177,13 +180,13 @@ export class Context {
   /**
    * Shows what the command is about to do, and asks. Returns false for `--dry-run`, after which the command must return.
    *
-   * @param plan - data for `--dry-run --json`
+   * @param plan - data for the drawing, and for `--dry-run --json`
    * @throws Failure if the answer is no, or nobody can be asked
    */
-  async confirm(question: string, view: View, plan: object = {}): Promise<boolean> {
-    if (this.isDryRun(view, plan)) return false;
+  async confirm<T extends object>(question: string, drawing: Drawing<T>, plan = {} as T): Promise<boolean> {
+    if (this.isDryRun(drawing, plan)) return false;
     if (this.options.yes === true) return true;
-    this.terminal.say(view, this.#place());
+    this.terminal.say(this.#viewOf(plan, drawing), this.#place());
     if (!this.terminal.canAsk)
       throw new Failure('unconfirmed', 'nothing was changed, because there is no terminal to ask: pass --yes to go ahead');
     if (/^y(es)?$/i.test((await this.terminal.ask(`${question} [y/N] `, { signal: this.signal })).trim())) return true;
@@ -191,9 +194,9 @@ export class Context {
   }
 
   /** Returns whether `--dry-run` is given, and then shows what the command would do. For changes that need no question. */
-  isDryRun(view: View, plan: object = {}): boolean {
+  isDryRun<T extends object>(drawing: Drawing<T>, plan = {} as T): boolean {
     if (this.options.dryRun !== true) return false;
-    this.show({ ...plan, store: this.address ?? null, namespace: this.namespace ?? null, isDryRun: true }, view);
+    this.show({ ...plan, store: this.address ?? null, namespace: this.namespace ?? null, isDryRun: true }, drawing);
     this.terminal.say(this.#place(), 'Dry run: nothing was changed.');
     return true;
   }
@@ -239,6 +242,12 @@ export class Context {
   async close(): Promise<void> {
     // The command has reported a failure to connect.
     await (await this.#client?.catch(() => undefined))?.close();
+  }
+
+  #viewOf<T>(data: T, drawing: Drawing<T>): View {
+    if (typeof drawing !== 'function') return drawing;
+    if (this.#hide === undefined) throw new Error('a command must call cli.operations() before it draws stored data');
+    return drawing(this.#hide(data));
   }
 
   /** Names the store for a question or a dry run, if the command uses one. */

@@ -3,7 +3,7 @@ import { EventEmitter, once } from 'node:events';
 import { PassThrough } from 'node:stream';
 import { campaign, config, flags, lead, lock, register, schedule } from '@conclave/recipes';
 import { barrier, counter, ids, latch, queue, rateLimit, readLock, semaphore, shards, writeLock } from '@conclave/recipes/kit';
-import { type Notice, type Operations, operations, withoutSecrets } from '@conclave/recipes/operations';
+import { type Notice, type Operations, operations } from '@conclave/recipes/operations';
 import { type Client, isConclaveError, prefix } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { describe, expect, test } from 'vitest';
@@ -276,13 +276,9 @@ class VirtualContext extends Context {
     return this.scene.peer;
   }
 
-  // These two would load modules, for which virtual time does not wait.
+  // This would load modules, for which virtual time does not wait.
   override async operations(): Promise<Operations> {
     return this.scene.ops;
-  }
-
-  override async hider(): Promise<typeof withoutSecrets> {
-    return withoutSecrets;
   }
 }
 
@@ -298,6 +294,7 @@ async function runLine(line: string, scene: Scene): Promise<string> {
     const request = parse(words, terminal);
     if (program !== 'conclave' || typeof request === 'number') throw new Error(`${command} is no command`);
     const cli = Object.assign(new VirtualContext({ ...request.common, yes: true }, terminal, new AbortController().signal), { scene });
+    await cli.hider();
     await scene.c.run(async () => request.command.run?.(request.input as never, cli), { deadlineMs: Number.POSITIVE_INFINITY });
     await terminal.flush();
     const isGone = /^conclave (services|shards) /.test(command) && output.includes('have died');

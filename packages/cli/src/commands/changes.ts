@@ -76,10 +76,7 @@ export const changes = (
   },
   verbs: [undo, redact],
   async run(input, cli) {
-    if (input.revision !== undefined) {
-      const change = await readChange(input.revision, cli);
-      return cli.show(change, changeDetails(await cli.forPeople(change)));
-    }
+    if (input.revision !== undefined) return cli.show(await readChange(input.revision, cli), changeDetails);
     const ops = await cli.operations();
     const filter = { ...historyOf(input), kind: input.kind, subject: input.subject };
     await cli.list({
@@ -106,8 +103,7 @@ export function latestOf(list: ChangeList): Change | undefined {
 
 /** Shows what an undo restores, asks, and makes it. */
 export async function undoChange(change: Change, cli: Context): Promise<void> {
-  const shown = await cli.forPeople(change);
-  const { revision, action, subject, by, at } = shown;
+  const { revision, action, subject, at } = change;
   // Skipping the entry of a failed trial would undo the unrelated change before it.
   if (isTrialEnd(change))
     throw new Failure(
@@ -123,10 +119,10 @@ export async function undoChange(change: Change, cli: Context): Promise<void> {
     cli.withConnection(
       `Only this import is undone, which after a pipeline is the prune. The import before it stays. To undo that too: conclave changes undo ${earlier.revision}`,
     );
-  const plan = [
+  const plan = ({ change: shown }: { change: Change }) => [
     line(
       `This undoes change ${revision}: ${action} in ${subject}`,
-      by === null ? '' : ` by ${by}`,
+      shown.by === null ? '' : ` by ${shown.by}`,
       at === null ? '' : [', ', age(at)],
       '.',
     ),

@@ -179,12 +179,12 @@ const promote: Command<Layer> = {
     const { subject } = await targetOf(input, cli);
     const trial = await readTrial(subject, cli);
     const { id } = trial;
-    const plan = [trialNotice(await cli.forPeople(trial)), `This writes its values to ${subject}, for all processes.`];
+    const plan: View[] = [`This writes its values to ${subject}, for all processes.`];
     for (const { path, value, isRemoved } of trial.settings.filter(({ hidden }) => hidden === null)) {
       const preview = await previewOf({ subject, setting: [path, isRemoved ? undefined : JSON.stringify(value)], secret: false }, cli);
       plan.push(preview && previewLines(path, preview));
     }
-    if (!(await cli.confirm('Promote it?', plan, { trial }))) return;
+    if (!(await cli.confirm('Promote it?', (shown) => [trialNotice(shown.trial), plan], { trial }))) return;
     const changed = await (await cli.operations()).trials.promote({ subject }, { id, ...cli.change });
     cli.show({ ...changed, id, subject }, `Promoted the trial ${id} of ${subject} (revision ${changed.revision}).`);
   },
@@ -201,7 +201,7 @@ const abort: Command<Layer> = {
     const { subject } = await targetOf(input, cli);
     const trial = await readTrial(subject, cli);
     const { id } = trial;
-    if (cli.isDryRun([trialNotice(await cli.forPeople(trial)), 'This aborts it.'], { trial })) return;
+    if (cli.isDryRun((shown) => [trialNotice(shown.trial), 'This aborts it.'], { trial })) return;
     const changed = await (await cli.operations()).trials.abort({ subject }, { id, ...cli.change });
     cli.show({ ...changed, id, subject }, `Aborted the trial ${id} of ${subject} (revision ${changed.revision}).`);
   },
@@ -439,7 +439,7 @@ async function edit(input: Edit, value: string | undefined, cli: Context): Promi
   if (preview !== undefined) warnOfFailedTrial(preview, cli);
   await tellEffect(changed, { target, path, isSet: value !== undefined }, cli);
   const fleet = input.wait === true ? await waitFor(target, changed.revision, cli) : undefined;
-  cli.show({ ...changed, subject, progress: fleet }, fleet && progressTable(await cli.forPeople(fleet)));
+  cli.show({ ...changed, subject, progress: fleet }, (shown) => shown.progress && progressTable(shown.progress));
   if (fleet === undefined && changed.isChecked && cli.options.json !== true)
     cli.terminal.say(cli.withConnection(`To see who has taken it: conclave config progress ${shellWord(subject)} ${changed.revision}`));
   if (fleet?.isComplete === false && changed.revision !== '0')
@@ -490,7 +490,7 @@ async function editInStages(input: Edit, { value, stages }: { value: string | un
       line(`The trial ${id} has completed, and its change is written to ${subject} (revision ${revision})`, closedParticipants(end), '.'),
     );
   const fleet = input.wait === true ? await waitFor(target, revision, cli) : undefined;
-  cli.show({ ...end, progress: fleet }, fleet && progressTable(await cli.forPeople(fleet)));
+  cli.show({ ...end, progress: fleet }, (shown) => shown.progress && progressTable(shown.progress));
 }
 
 /** Says which value now applies, and warns if the change was not checked or a higher layer hides it. */

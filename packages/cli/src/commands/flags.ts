@@ -216,12 +216,14 @@ const describe: Command<Named & { text: string }> = {
   async run(input, cli) {
     const { project, flag, text } = input;
     const old = await readFlag(input, cli);
-    const hide = await cli.hider();
-    const texts = details([
-      ['  Before', hide(old.description)],
-      ['  After', hide(text) || null],
-    ]);
-    if (cli.isDryRun([`This changes the description of ${flag} in ${project}.`, texts], { flag: old, description: text })) return;
+    const plan = (shown: { flag: FlagInfo; description: string }): View => [
+      `This changes the description of ${flag} in ${project}.`,
+      details([
+        ['  Before', shown.flag.description],
+        ['  After', shown.description || null],
+      ]),
+    ];
+    if (cli.isDryRun(plan, { flag: old, description: text })) return;
     const changed = await (await cli.operations()).flags.setDescription(project, flag, text, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, outcome(changed, `Changed the description of ${flag} in ${project}`, `${flag} has this description already`));
   },

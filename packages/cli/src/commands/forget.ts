@@ -84,11 +84,8 @@ function verbOf(kind: Kind): Command<{ name: string }> {
         const { names, absent = [] } = await kind.list(ops, cli.request);
         throw notFound(noun, name, [...names, ...absent.map((one) => one.name)]);
       }
-      const plan = [
-        line(absenceText(await cli.forPeople(absence), kind.name)),
-        `This forgets the ${noun} "${name}"${loss}. It cannot be undone.`,
-      ];
-      if (!(await cli.confirm('Forget it?', plan, { absence }))) return;
+      const effect = `This forgets the ${noun} "${name}"${loss}. It cannot be undone.`;
+      if (!(await cli.confirm('Forget it?', (shown) => [line(absenceText(shown.absence, kind.name)), effect], { absence }))) return;
       const changed = await kind.forget(ops, name, { ifRevision: absence.revision, ...cli.change });
       cli.show(changed, outcome(changed, `Forgot the ${noun} "${name}"`, `"${name}" is forgotten already`));
     },

@@ -32,7 +32,7 @@ const run: Command<{ name: string; at?: Date; wait?: boolean }> = {
     if (wait !== true) return cli.show(changed, requested);
     cli.terminal.say(requested);
     const ended = await endOfRun(name, changed.revision, cli);
-    cli.show({ ...changed, run: ended }, runTable([await cli.forPeople(ended)]));
+    cli.show({ ...changed, run: ended }, (shown) => runTable([shown.run]));
     if (ended.result !== 'succeeded') cli.exitCode = exitCodes.unfinished.code;
   },
 };
