@@ -1,6 +1,6 @@
 import type { Listing, SettingsNames } from '@conclave/recipes/operations';
 import type { ConclaveError, EndpointStatus } from '@conclave/sdk';
-import { withoutPasswords } from '@conclave/wire/internal/text';
+import { nearest, withoutPasswords } from '@conclave/wire/internal/text';
 
 /** Exit codes, which scripts rely on. The reference is generated from this table. */
 export const exitCodes = {
@@ -106,42 +106,6 @@ export function assertPermitted({ problems }: Pick<Listing, 'problems'>): void {
 
 export function missingValue(): Failure {
   return new Failure('usage', "the value is missing: pass it as an argument, with --file or through a pipe. '' is an empty value");
-}
-
-/** Returns the known name that needs the fewest edits, if these are few enough for a typing mistake. */
-export function nearest(name: string, known: readonly string[]): string | undefined {
-  let best: string | undefined;
-  let limit = Math.min(3, Math.max(1, Math.floor(name.length / 3)));
-  for (const candidate of name.length > 200 ? [] : known) {
-    if (Math.abs(candidate.length - name.length) > limit) continue;
-    const edits = editsBetween(name.toLowerCase(), candidate.toLowerCase());
-    if (edits > limit) continue;
-    best = candidate;
-    limit = edits - 1;
-  }
-  return best ?? (name.length < 3 ? undefined : known.find((candidate) => candidate.startsWith(name)));
-}
-
-/** Counts insertions, deletions, replacements and swaps of neighbours. */
-function editsBetween(one: string, other: string): number {
-  let older: number[] = [];
-  let last = Array.from({ length: other.length + 1 }, (_, at) => at);
-  for (let row = 1; row <= one.length; row++) {
-    const next = [row];
-    for (let at = 1; at <= other.length; at++) {
-      const isSwapped = row > 1 && at > 1 && one[row - 1] === other[at - 2] && one[row - 2] === other[at - 1];
-      const replaced = (last[at - 1] as number) + (one[row - 1] === other[at - 1] ? 0 : 1);
-      next[at] = Math.min(
-        replaced,
-        (last[at] as number) + 1,
-        (next[at - 1] as number) + 1,
-        isSwapped ? (older[at - 2] as number) + 1 : replaced,
-      );
-    }
-    older = last;
-    last = next;
-  }
-  return last[other.length] as number;
 }
 
 /** Masks the secrets that a message may quote from the command line: passwords in URLs, and the value of an unknown option. */

@@ -1,10 +1,11 @@
 import { readFileSync } from 'node:fs';
+import { nearest } from '@conclave/wire/internal/text';
 import { Argument, CommanderError, Option, Command as Parser } from 'commander';
 import { type Command, commonOptions, isChange, type Parameter, parametersOf } from './command.ts';
 import { conclave, scopeOf } from './command-tree.ts';
 import type { CommonInput } from './common-input.ts';
 import type { Scope } from './context.ts';
-import { exitCodes, Failure, nearest } from './failure.ts';
+import { exitCodes, Failure } from './failure.ts';
 import { helpOf, usageOf } from './help.ts';
 import type { Terminal } from './output/terminal.ts';
 
@@ -91,12 +92,12 @@ type Misuse = (message: string) => Failure;
 
 /** Returns a message if the first argument resembles a verb of the command, or one that other programs have. */
 function doubtOf({ verbs = [], verbHints, run }: Command, first: string | undefined, path: readonly string[]): string | undefined {
-  if (first === undefined || verbs.length === 0) return undefined;
+  if (first === undefined || verbs.length === 0 || verbs.some(({ name }) => name === first)) return undefined;
   const hint = verbHints?.get(first);
   if (hint !== undefined) return `unknown command "${first}": ${hint}`;
   const names = verbs.map(({ name }) => name);
   const meant = nearest(first, names) ?? (/^(rm|del|delete)$/.test(first) ? names.find((name) => name === 'remove') : undefined);
-  if (meant !== undefined) return meant === first ? undefined : `unknown command "${first}": did you mean "${meant}"?`;
+  if (meant !== undefined) return `unknown command "${first}": did you mean "${meant}"?`;
   const isListing = run !== undefined && /^(ls|list|show|get|status)$/.test(first);
   return isListing ? `unknown command "${first}": "${path.join(' ')}" shows them without it` : undefined;
 }

@@ -2,6 +2,8 @@
 
 export { count, grouped, processName, shellWord, size } from './wording.ts';
 
+export { nearest } from './messages/nearest.ts';
+
 /** Returns the encoding that the byte-order mark names, or UTF-8. A library for this would slow down the start of every program. */
 export function textEncodingOf([first, second]: Uint8Array): string {
   return first === 0xff && second === 0xfe ? 'utf-16le' : first === 0xfe && second === 0xff ? 'utf-16be' : 'utf-8';

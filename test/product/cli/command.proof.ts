@@ -19,11 +19,13 @@ test('names a store that is down in one message', async () => {
   expect(stderr).not.toContain('hunter2');
 });
 
-test('loads only one small file of another package for the help', async () => {
+test('loads only two small files of another package for the help', async () => {
   const { stdout, stderr } = await conclave(['--help'], { env: { NODE_DEBUG: 'esm' } });
   expect(stdout).toMatch(/^.*\n\nUsage\n/);
   expect(stderr).toContain('packages/cli/dist/main.js');
-  expect(new Set(stderr.match(/(node_modules\/|packages\/(?!cli\/))[\w/@.-]+\.js/g))).toEqual(new Set(['packages/wire/dist/text.js']));
+  expect(new Set(stderr.match(/(node_modules\/|packages\/(?!cli\/))[\w/@.-]+\.js/g))).toEqual(
+    new Set(['packages/wire/dist/nearest.js', 'packages/wire/dist/text.js']),
+  );
 });
 
 describe.each(['conclave-server', '3.5', '3.4'] as const)('on %s', (version) => {

@@ -1,8 +1,9 @@
 import type { HistoryOptions, SettingChanged, SettingsNames, SettingsProgress } from '@conclave/recipes/operations';
 import type { ConclaveError } from '@conclave/sdk';
+import { nearest } from '@conclave/wire/internal/text';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure, missingValue, nearest } from '../failure.ts';
+import { exitCodes, Failure, missingValue } from '../failure.ts';
 import { textOfFile } from '../files.ts';
 import { changeLine, changeTable, isTrialEnd, outcome } from '../output/change.ts';
 import { line, type View } from '../output/layout.ts';

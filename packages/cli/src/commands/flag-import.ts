@@ -1,7 +1,9 @@
 /** Import of a file of flags, for the verb of `flags`. */
+
 import type { CheckedFlagImport, FlagImport, FlagInfo } from '@conclave/recipes/operations';
+import { nearest } from '@conclave/wire/internal/text';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure, nearest } from '../failure.ts';
+import { exitCodes, Failure } from '../failure.ts';
 import { declaredDefault, differenceLines, killEffect, manualChangeWarning, summaryLine } from '../output/flags.ts';
 import { count } from '../output/text.ts';
 import { adoptEqualValues } from './changes.ts';

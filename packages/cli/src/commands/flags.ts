@@ -1,8 +1,9 @@
 import type { FlagDefinition, PlainFlag } from '@conclave/recipes';
 import type { FlagFilter, FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
+import { nearest } from '@conclave/wire/internal/text';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, Failure, failureOf, nearest, notFound } from '../failure.ts';
+import { assertPermitted, Failure, failureOf, notFound } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import { differenceLines, evaluations, flagDetails, isRemoved, killEffect, overview, summaryLine } from '../output/flags.ts';

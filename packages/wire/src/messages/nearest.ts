@@ -26,7 +26,7 @@ export function nearest(name: string, knownNames: Iterable<string>): string | un
     names.find((known) => plain(known) === word) ??
     synonymsOf(word).find((known) => names.includes(known)) ??
     names.find((known) => word.length > 1 && (plain(known).startsWith(word) || word.startsWith(plain(known)))) ??
-    names.find((known) => distance(plain(known), word) <= Math.min(2, word.length / 3)) ??
+    names.find((known) => isWithin(Math.min(2, word.length / 3), plain(known), word)) ??
     names.find((known) => isSwapped(known, name))
   );
 }
@@ -45,8 +45,10 @@ function plain(name: string): string {
   return name.toLowerCase().replaceAll(/[-_]/g, '');
 }
 
-/** Returns the edit distance: how many letters must be added, removed or replaced to turn one word into the other. */
-function distance(one: string, other: string): number {
+/** Returns whether adding, removing or replacing so many letters turns one word into the other. */
+function isWithin(editsMax: number, one: string, other: string): boolean {
+  // The search takes quadratic time, and a name may be a long key.
+  if (Math.abs(one.length - other.length) > editsMax || other.length > 200) return false;
   let row = Array.from({ length: other.length + 1 }, (_, at) => at);
   for (let at = 0; at < one.length; at++) {
     const next = [at + 1];
@@ -56,5 +58,5 @@ function distance(one: string, other: string): number {
     }
     row = next;
   }
-  return row[other.length] as number;
+  return (row[other.length] as number) <= editsMax;
 }
