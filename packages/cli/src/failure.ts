@@ -109,7 +109,7 @@ export function missingValue(): Failure {
 }
 
 /** Masks the secrets that a message may quote from the command line: passwords in URLs, and the value of an unknown option. */
-export function withoutSecrets(message: string): string {
+export function withoutTypedSecrets(message: string): string {
   return withoutPasswords(message).replace(/^(unknown option '[^=']*)=.*'/s, "$1'");
 }
 

@@ -2,7 +2,7 @@ import { constants } from 'node:os';
 import { isChange } from './command.ts';
 import { namesStore } from './connection.ts';
 import { Context } from './context.ts';
-import { exitCodes, Failure, failureOf, Interruption, Misspelling, Unaccepted, Unreachable, withoutSecrets } from './failure.ts';
+import { exitCodes, Failure, failureOf, Interruption, Misspelling, Unaccepted, Unreachable, withoutTypedSecrets } from './failure.ts';
 import { plainHelp } from './help.ts';
 import { line } from './output/layout.ts';
 import { type Host, Terminal } from './output/terminal.ts';
@@ -24,8 +24,8 @@ export async function run(words: readonly string[], host: Host): Promise<number>
     // Only a command that has connected can quote stored text.
     const shown = cli?.address === undefined ? message : (await cli.forPeople({ code: kind, message })).message;
     terminal.say(
-      line(tinted('bad', 'error: '), withoutSecrets(shown)),
-      ...hints.map((hint) => withoutSecrets(cli?.withConnection(hint) ?? hint)),
+      line(tinted('bad', 'error: '), withoutTypedSecrets(shown)),
+      ...hints.map((hint) => withoutTypedSecrets(cli?.withConnection(hint) ?? hint)),
       failure instanceof Unreachable &&
         !namesStore(cli?.options ?? {}, host.env) &&
         'Name the store with --url or CONCLAVE_URL. "conclave dev" starts a local one.',
