@@ -157,6 +157,7 @@ const phrases: Wording = [
 /** Fields in the `details` of errors that the command reads. */
 interface Facts {
   readonly endpoints?: readonly EndpointStatus[];
+  readonly permissions?: readonly string[];
   readonly isUnknownName?: boolean;
   readonly suggestion?: string | SettingsNames;
   /** Name of an unknown schedule. */
@@ -189,10 +190,6 @@ function argumentsFor({ subject, environment, service, instance }: SettingsNames
   return [...words, ...(instance === undefined ? [] : ['--instance', JSON.stringify(instance)])].join(' ');
 }
 
-function needsRoot(): Failure {
-  return new Failure('denied', 'permission denied: log in as a user with the role root');
-}
-
 /** Explains why no endpoint was reached. Names the endpoints only if their causes differ. */
 export function unreachable(store: string, endpoints: readonly EndpointStatus[]): Failure {
   const entries = endpoints.map(({ address, failure = 'no answer in time' }) => ({
@@ -209,8 +206,10 @@ export function unreachable(store: string, endpoints: readonly EndpointStatus[])
 /** Translates whatever was thrown. @param address - the store, without a password */
 export function failureOf(error: unknown, address = 'its address'): Failure {
   if (error instanceof Failure) return error;
-  const { code, outcome, name, details, message: original = String(error) } = Object(error) as Partial<ConclaveError>;
+  const { code, outcome, name, details, grpcCode, cause, message: original = String(error) } = Object(error) as Partial<ConclaveError>;
   const facts: Facts = Object(details);
+  // An error that explains another has it as its cause.
+  const isFromStore = grpcCode !== undefined && cause === undefined;
   const isAboutData = code === 'invalid-value' || code === 'conflict' || facts.isUnknownName === true;
   const message = translated(messageOf(original, facts), isAboutData ? phrases : undefined);
   if (code === 'user-empty' || code === 'unauthenticated')
@@ -240,12 +239,13 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
     );
   if (code === 'authentication-failed')
     return new Failure('denied', `the store at ${address} refused the login: wrong user, password or token`);
-  // The SDK names the keys that a call needs, and adds nothing for the others.
-  if (message === 'permission denied') return needsRoot();
+  // The SDK names the permissions that a call on keys needs, and adds nothing for the others.
+  if (code === 'permission-denied' && isFromStore && facts.permissions === undefined)
+    return new Failure('denied', `${message}: log in as a user with the role root`);
   if (code === 'permission-denied') return new Failure('denied', message);
   if (code === 'future-revision') return new Failure('not-found', 'the store has not reached this revision yet');
-  if (code === 'compacted' && /mvcc: /.test(message)) return new Failure('not-found', 'the history of this revision is compacted');
-  if (code === 'request-too-large' || /message larger than max/.test(message))
+  if (code === 'compacted' && isFromStore) return new Failure('not-found', 'the history of this revision is compacted');
+  if (code === 'request-too-large')
     return new Failure('usage', 'the request is too large: a store takes 1.5 MiB, unless its --max-request-bytes is raised');
   if (code === 'conflict' || code.endsWith('-exists')) return new Failure('conflict', message);
   if (facts.isUnknownName === true && facts.suggestion !== undefined) return new Misspelling(message);

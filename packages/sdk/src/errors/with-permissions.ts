@@ -67,27 +67,26 @@ function withNeeds(error: ConclaveError, needs: readonly Need[], caller?: Caller
   const named = [...accessByKeys].map(([keys, access]) => `${access} on ${keys}`);
   if (named.length === 0) return error;
   const more = named.length > namedMax ? `, and ${named.length - namedMax} more` : '';
-  const needed = `this needs the permission ${named.slice(0, namedMax).join(', ')}${more}`;
+  const permissions = named.slice(0, namedMax);
+  const needed = `this needs the permission ${permissions.join(', ')}${more}`;
   const refused = needs.map(([access, { key }]) => ({ key: toText(key).slice(0, 2 * keyCharactersMax), isWrite: access === 'write' }));
   const accessCommand = caller && accessCommandFor(caller, refused);
   const prefix = caller && missingPrefixFor(caller, refused);
   const start = prefix === undefined ? 'Grant' : `If this user is a service, begin its own names with "${prefix}". Otherwise grant`;
   const byHand = `${start} it to a role of this user, as with "conclave roles grant"`;
-  if (accessCommand === undefined) return extended(error, `${needed}. ${byHand}, or repeat "conclave access add" with --shared or --env`);
+  if (accessCommand === undefined)
+    return extended(error, `${needed}. ${byHand}, or repeat "conclave access add" with --shared or --env`, { permissions });
   const caveat = accessCommand.includes(' --operator')
     ? 'which is for people, and allows all keys'
     : 'adding the options that it had before';
   return extended(error, `${needed}. ${byHand}, or run "${accessCommand}", ${caveat}`, {
+    permissions,
     accessCommand,
     ...(prefix !== undefined && { namePrefix: prefix }),
   });
 }
 
-function extended(
-  { code, message, outcome, grpcCode }: ConclaveError,
-  more: string,
-  details?: { accessCommand: string; namePrefix?: string },
-): ConclaveError {
+function extended({ code, message, outcome, grpcCode }: ConclaveError, more: string, details?: Record<string, unknown>): ConclaveError {
   return new ConclaveError({ code, message: `${message}: ${more}`, outcome, grpcCode, details });
 }
 
