@@ -130,33 +130,35 @@ export function fileProblemOf(error: unknown): string {
   return fileProblems[code] ?? message;
 }
 
-type Wording = readonly (readonly [RegExp, string])[];
-
-/** Options of the connection, each with its name in the command. A user's setting may have the same name. */
-const optionNames: Wording = [
-  [/\bdeadlineMs\b(?!")/g, '--timeout'],
+/** Options of the connection, each with its name in the command. The failure of an endpoint is only text, without `details`. */
+const connectionOptions: readonly (readonly [RegExp, string])[] = [
+  [/^deadlineMs\b/, '--timeout'],
   [/\btls\.ca\b/g, '--cacert'],
   [/\btls\.(cert|key)\b/g, '--$1'],
   [/\btls\.(servername|pin)\b/g, 'the parameter $1 of the URL'],
+  [/the option tls\b/g, '--cacert or --cert'],
+  [/the option credentials\b/g, '--user'],
 ];
 
-/** Other phrases of the API, each with its words in the command. */
-const phrases: Wording = [
-  [/^(etcdserver|auth): /, ''],
-  [/the option tls\b|^tls(?= is set)/g, '--cacert or --cert'],
-  [/the option credentials/g, '--user'],
-  [/one URL as in connect\('(.*?)'\)/, 'a URL such as $1'],
-  [/the option force/g, '--force'],
-  [/the option allowNew/, '--allow-new'],
-  [/the option layout/, '--go'],
-  [/name the environment/, 'name it with --env'],
-  [/set it with rollout\(\)/, 'replace it with "conclave flags set"'],
-  [/\buse (locks|leaders)\.(\w+)/, 'use "conclave $1 $2"'],
-];
+/** Options and functions that `details` can name, each with its words in the command. */
+const apiWords: Readonly<Record<string, string>> = {
+  allowNew: '--allow-new',
+  environment: '--env',
+  force: '--force',
+  layout: '--go',
+  'leaders.depose': '"conclave leaders depose"',
+  'locks.release': '"conclave locks release"',
+  'rollout()': '"conclave flags set"',
+};
 
 /** Fields in the `details` of errors that the command reads. */
 interface Facts {
   readonly endpoints?: readonly EndpointStatus[];
+  /** Options and the function of the API that the message recommends. */
+  readonly options?: readonly string[];
+  readonly method?: string;
+  /** Name of a file with a fault. */
+  readonly file?: string;
   readonly permissions?: readonly string[];
   readonly isUnknownName?: boolean;
   readonly suggestion?: string | SettingsNames;
@@ -170,8 +172,14 @@ interface Facts {
   readonly progress?: object;
 }
 
-function translated(message: string, wording: Wording = [...optionNames, ...phrases]): string {
-  return wording.reduce((text, [pattern, words]) => text.replace(pattern, words), message);
+function withConnectionOptions(message: string): string {
+  return connectionOptions.reduce((text, [pattern, words]) => text.replace(pattern, words), message);
+}
+
+/** Replaces the names of the API that a sentence recommends with those of the command. */
+export function inCommandWords(sentence: string, { options = [], method }: Pick<Facts, 'options' | 'method'>): string {
+  const start = method === undefined ? sentence : sentence.replace(method, apiWords[method] ?? method);
+  return options.reduce((text, option) => text.replaceAll(`the option ${option}`, (words) => apiWords[option] ?? words), start);
 }
 
 /** Returns the message of an error, or the command's own sentence if the message speaks in the terms of the API. */
@@ -194,7 +202,7 @@ function argumentsFor({ subject, environment, service, instance }: SettingsNames
 export function unreachable(store: string, endpoints: readonly EndpointStatus[]): Failure {
   const entries = endpoints.map(({ address, failure = 'no answer in time' }) => ({
     address,
-    cause: translated(failure).replace(/^connect ECONNREFUSED \S+$/, 'connection refused'),
+    cause: withConnectionOptions(failure).replace(/^connect ECONNREFUSED \S+$/, 'connection refused'),
   }));
   const causes = new Set(entries.map(({ cause }) => cause));
   return new Unreachable(
@@ -210,8 +218,10 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
   const facts: Facts = Object(details);
   // An error that explains another has it as its cause.
   const isFromStore = grpcCode !== undefined && cause === undefined;
-  const isAboutData = code === 'invalid-value' || code === 'conflict' || facts.isUnknownName === true;
-  const message = translated(messageOf(original, facts), isAboutData ? phrases : undefined);
+  const sentence = inCommandWords(messageOf(original, facts), facts).replace(/^(etcdserver|auth): /, '');
+  // A user's setting may have the name of an option.
+  const isAboutData = code === 'invalid-value' || code === 'conflict' || facts.isUnknownName === true || facts.file !== undefined;
+  const message = isAboutData ? sentence : withConnectionOptions(sentence);
   if (code === 'user-empty' || code === 'unauthenticated')
     return new Failure('denied', `the store at ${address} requires a login: pass --user, or --cert and --key`);
   if (code === 'no-space') {

@@ -208,7 +208,7 @@ export const calls = {
     } catch (error) {
       // Rules that are not valid yet are normal while a person types.
       if (!isConclaveError(error, 'invalid-argument') && !isConclaveError(error, 'invalid-value')) throw error;
-      return { audience: null, fault: error.message.replace(/^nothing was written: /, '') };
+      return { audience: null, fault: `${Object(error.details).reason ?? error.message}` };
     }
   }),
   // Only those who can make the change need its effect.

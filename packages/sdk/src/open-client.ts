@@ -155,7 +155,7 @@ function tlsOf({ tls, transport }: ConnectOptions, isSecure: boolean | undefined
   if (tls === undefined && isSecure !== true) return undefined;
   if (transport !== undefined)
     throw invalidArgument('a custom transport handles TLS itself: pass the TLS options to it, and write endpoints without https://');
-  if (isSecure === false) throw invalidArgument('tls is set, but the endpoints do not use TLS: write https://');
+  if (isSecure === false) throw invalidArgument('the option tls is set, but the endpoints do not use TLS: write https://');
   if ((tls?.cert === undefined) !== (tls?.key === undefined)) throw invalidArgument('tls.cert and tls.key must be set together');
   return tls ?? {};
 }

@@ -49,13 +49,7 @@ export async function importSettings(
   const file = { name: input.file === '-' ? 'the input' : input.file, text: await cli.readText(input.file) };
   const { config, trials } = await cli.operations();
   const target = { subject };
-  const planned = await config
-    .import(target, file, { prune, allowNew, wait, force, preview: true, ...cli.request })
-    .catch((error: Error & { details?: { file?: string } }) => {
-      // A fault of the file names settings, which must not be mistaken for options and translated.
-      if (error.details?.file === undefined) throw error;
-      throw new Failure('usage', error.message.replace(/the option force$/, '--force'));
-    });
+  const planned = await config.import(target, file, { prune, allowNew, wait, force, preview: true, ...cli.request });
   // The warnings quote no value, and one about the path `password` would be masked as a whole.
   const preview = { ...planned, settings: await cli.forPeople(planned.settings) };
   for (const warning of preview.warnings) cli.terminal.warn(warning);

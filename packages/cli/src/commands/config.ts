@@ -3,7 +3,7 @@ import type { ConclaveError } from '@conclave/sdk';
 import { nearest } from '@conclave/wire/internal/text';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure, missingValue } from '../failure.ts';
+import { exitCodes, Failure, inCommandWords, missingValue } from '../failure.ts';
 import { textOfFile } from '../files.ts';
 import { changeLine, changeTable, isTrialEnd, outcome } from '../output/change.ts';
 import { line, type View } from '../output/layout.ts';
@@ -503,7 +503,7 @@ async function tellEffect(
   if (changed.revision === '0') return;
   const { terminal } = cli;
   if (changed.whyUnchecked !== null)
-    terminal.warn(`the change was not checked: ${changed.whyUnchecked.replace('the option force', '--force')}`);
+    terminal.warn(`the change was not checked: ${inCommandWords(changed.whyUnchecked, { options: ['force'] })}`);
   // The change is made, so a failure to look again must not fail the command.
   const now = await (await cli.operations()).config.why(target, path, cli.request).catch(() => undefined);
   const [winner] = now?.origins ?? [];

@@ -47,8 +47,12 @@ export function afterBodyBegan(error: unknown): unknown {
   return isConclaveError(error) && error.outcome === 'not-applied' ? wrapWithOutcome(error, 'unknown') : error;
 }
 
-export function invalidArgument(message: string): ConclaveError {
-  return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied' });
+/** @param details - the `options` or the `method` that the message recommends, which the command calls by its own names */
+export function invalidArgument(
+  message: string,
+  details?: { readonly options?: readonly string[]; readonly method?: string },
+): ConclaveError {
+  return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied', details });
 }
 
 /**

@@ -175,8 +175,9 @@ export async function removeHolder(
   if (oldest.createRevision !== token) throw changed(`has the holder with the token ${oldest.createRevision}, not ${token}`);
   const owner = ownershipIn(oldest.value)?.owner;
   const isLock = owner !== undefined || askerIn(oldest.value) !== undefined || isReader(oldest);
-  if (action === 'depose' && isLock) throw invalidArgument(`${name} is a lock: use locks.release`);
-  if (action === 'release' && !isLock && oldest.value !== '') throw invalidArgument(`${name} is an election: use leaders.depose`);
+  if (action === 'depose' && isLock) throw invalidArgument(`${name} is a lock: use locks.release`, { method: 'locks.release' });
+  if (action === 'release' && !isLock && oldest.value !== '')
+    throw invalidArgument(`${name} is an election: use leaders.depose`, { method: 'leaders.depose' });
   if (owner !== undefined) return { ...(await releaseOwner(operator, oldest, options)), owner };
   // A holder stays the oldest key for as long as its key exists.
   const plan = ({ keys }: Snapshot): Writes => {

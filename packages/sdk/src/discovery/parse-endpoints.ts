@@ -25,7 +25,7 @@ export function parseEndpoints(endpoints: string | readonly string[], hasOwnName
   // Checked first, because the other errors quote a part of the list, which may be half of a password that contains a comma.
   if (parts.some((part) => part.includes('@') && !part.trim().startsWith('unix:'))) {
     throw invalidArgument(
-      "endpoints must not contain a user: use the option credentials, or one URL as in connect('etcd://user:password@host:2379')",
+      'endpoints must not contain a user: use the option credentials, or one URL such as etcd://user:password@host:2379',
     );
   }
   const parsed = parts.map((part) => parseEndpoint(part.trim(), hasOwnNames));

@@ -385,16 +385,10 @@ export class FlagEditor {
     if (first === undefined) return;
     const named = faults.slice(0, faultsMax).map(({ what, fault }) => `${what}: ${fault}`);
     const more = faults.length > faultsMax ? `; and ${faults.length - faultsMax} more` : '';
-    const details = {
-      key: first.key,
-      issues: faults.map(({ what, fault }) => ({ message: faults.length === 1 ? fault : `${what}: ${fault}` })),
-    };
-    throw new ConclaveError({
-      code: 'invalid-value',
-      message: `nothing was written: ${named.join('; ')}${more}`,
-      outcome: 'not-applied',
-      details,
-    });
+    const reason = named.join('; ') + more;
+    const issues = faults.map(({ what, fault }) => ({ message: faults.length === 1 ? fault : `${what}: ${fault}` }));
+    const details = { key: first.key, issues, reason };
+    throw new ConclaveError({ code: 'invalid-value', message: `nothing was written: ${reason}`, outcome: 'not-applied', details });
   }
 
   /** Runs a step that expands plain values. Reads the reports only if the step refuses a value without them. */

@@ -145,6 +145,7 @@ export function withPercent(name: string, flag: FlagDefinition, percent: number)
   if (on === undefined || percentOf(flag) === null)
     throw invalidArgument(
       `the flag ${name} needs exactly one percentage between the variant "on", or one that is true, and another: set it with rollout()`,
+      { method: 'rollout()' },
     );
   const replaced = (rule: JsonValue): JsonValue => {
     if (typeof rule !== 'object' || rule === null) return rule;

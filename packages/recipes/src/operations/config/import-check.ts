@@ -61,7 +61,8 @@ export async function checkImport(
     ...blamedSecrets(change, issues),
     ...blamedProcesses(layer, objecting),
   ].join('. ');
-  const details = { key: start, issues: issues.map(({ path, reason }) => ({ path: path === '' ? [] : pathIn(path), message: reason })) };
+  const listed = issues.map(({ path, reason }) => ({ path: path === '' ? [] : pathIn(path), message: reason }));
+  const details = { key: start, issues: listed, options: forNames === '' ? ['force'] : ['allowNew', 'force'] };
   throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied', details });
 }
 

@@ -134,6 +134,7 @@ export async function planImport(client: Namespace, place: LayerAddress, request
   } else if (allowNew === true)
     throw invalidArgument(
       'an import that waits prunes only if the schema knows every name: import with the option allowNew, deploy, and then prune without it',
+      { options: ['allowNew'] },
     );
   await outlastDeadReports(client, place, { ...request.options, trust: 'none' });
   return await compare(client, place, request);
@@ -302,7 +303,7 @@ async function assertKeepsSecrets(
 
 async function refuseAny(file: SettingsFile, [first]: readonly Leaf[], fault: string): Promise<void> {
   if (first !== undefined)
-    throw fileFault(file.name, `${(await placesIn(file))(first.path)}: ${textOf(first.path) || 'a setting'} ${fault}`);
+    throw fileFault(file.name, `${(await placesIn(file))(first.path)}: ${textOf(first.path) || 'a setting'} ${fault}`, ['force']);
 }
 
 /** Refuses an import that is too large for one transaction, or for an entry of the journal with the values that an undo needs. */

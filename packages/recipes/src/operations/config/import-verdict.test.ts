@@ -360,7 +360,7 @@ test.each([false, true])('changes no unnamed default while the service runs only
   const { c, ops, load, start } = await setUp();
   if (hasRun) await c.run((await start()).settings.close());
   await start(price, { environment: 'prod', defaults: { amount: 1, currency: 'EUR' } });
-  const refusal = failure(/"prod".*"default": name the environment/, 'invalid-argument');
+  const refusal = failure(/"prod".*"default": name one with the option environment/, 'invalid-argument');
   await expect(c.run(ops.config.set('cart', 'amount', 5))).rejects.toMatchObject(refusal);
   await expect(load(corrected)).rejects.toMatchObject(refusal);
   await c.run(ops.config.set({ service: 'cart', environment: 'default' }, 'amount', 5));

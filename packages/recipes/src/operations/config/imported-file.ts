@@ -22,8 +22,8 @@ const aliasesMax = 100;
 const tooDeep = `the settings have more than ${depthMax} levels: nest them less deeply`;
 
 /** Returns the error for a fault in the content of a file. Its code is `invalid-argument`, and `details.file` is the name of the file. */
-export function fileFault(file: string, message: string): ConclaveError {
-  return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied', details: { file } });
+export function fileFault(file: string, message: string, options?: readonly string[]): ConclaveError {
+  return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied', details: { file, ...(options && { options }) } });
 }
 
 export async function readImportedFile(file: SettingsFile): Promise<Setting> {

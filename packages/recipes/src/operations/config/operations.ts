@@ -481,7 +481,10 @@ export class ConfigOperations {
     if (mistake === undefined) return use === 'read' ? undefined : await assertDefaultIsRead(client, target, { deadlineMs, signal });
     const { message, suggestion } = mistake;
     const advice = use !== 'read' ? `${suggestion === undefined ? '.' : ''} If the name is right, pass the option force` : '';
-    throw suggestion === undefined ? invalidArgument(message + advice) : unknownNameError(message + advice, { suggestion });
+    const options = ['environment', 'force'];
+    throw suggestion === undefined
+      ? invalidArgument(message + advice, { options })
+      : unknownNameError(message + advice, { suggestion, options });
   }
 }
 

@@ -193,7 +193,8 @@ export async function assertDefaultIsRead(client: Namespace, target: SettingsTar
     if (running.length === 0 || running.some(({ environment }) => environment === 'default')) return;
   }
   const others = [...environments].map((one) => JSON.stringify(one)).join(', ');
-  throw invalidArgument(`${JSON.stringify(service)} has reported in ${others}, and no process reports in "default": name the environment`);
+  const cause = `${JSON.stringify(service)} has reported in ${others}, and no process reports in "default"`;
+  throw invalidArgument(`${cause}: name one with the option environment`, { options: ['environment'] });
 }
 
 /** Purpose of a target. A `pipeline` writes the settings of a service before its first deploy. */
@@ -225,7 +226,7 @@ export function mistakeIn({ services, environments }: Directory, target: Setting
     return instance === undefined || entry.processes === 0 ? undefined : suggest('instance', instance, entry.instances);
   if (namesakes.length > 0 && lacksEnvironment(target))
     return {
-      message: `the store knows ${JSON.stringify(service)} only in ${namesakes.map((one) => JSON.stringify(one.environment)).join(', ')}: name the environment`,
+      message: `the store knows ${JSON.stringify(service)} only in ${namesakes.map((one) => JSON.stringify(one.environment)).join(', ')}: name one with the option environment`,
     };
   const meant = service === undefined || namesakes.length > 0 ? undefined : targetIn(service, { services, environments }, use !== 'read');
   if (meant !== undefined)

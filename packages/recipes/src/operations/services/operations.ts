@@ -383,6 +383,7 @@ async function unknownService(client: Namespace, service: string, options: Reque
     `the service ${JSON.stringify(service)} has no instance, or has another layout and needs the option layout${hint}`,
     {
       suggestion: nearest(service, names),
+      options: ['layout'],
     },
   );
 }
