@@ -91,7 +91,7 @@ export class Interruption extends Failure {
 
 /** Returns the error for a name that does not exist, such as `there is no job "nihgtly": did you mean "nightly"?`. */
 export function notFound(noun: string, name: string, known: readonly string[], ...hints: readonly string[]): Failure {
-  const meant = nearest(name, known);
+  const meant = meantBy(name, known);
   const message = `there is no ${noun} "${name}"`;
   return meant === undefined
     ? new Failure('not-found', message, ...hints)
@@ -106,6 +106,12 @@ export function assertPermitted({ problems }: Pick<Listing, 'problems'>): void {
 
 export function missingValue(): Failure {
   return new Failure('usage', "the value is missing: pass it as an argument, with --file or through a pipe. '' is an empty value");
+}
+
+/** Returns the known name that a typing mistake would explain. A name that adds a word to one, such as `cart-eu`, is no mistake. */
+export function meantBy(name: string, known: readonly string[]): string | undefined {
+  const candidates = known.filter(({ length }) => name.length - length <= 2);
+  return nearest(name, candidates);
 }
 
 /** Masks the secrets that a message may quote from the command line: passwords in URLs, and the value of an unknown option. */

@@ -1,11 +1,10 @@
 import { readFileSync } from 'node:fs';
-import { nearest } from '@conclave/wire/internal/text';
 import { Argument, CommanderError, Option, Command as Parser } from 'commander';
 import { type Command, commonOptions, isChange, type Parameter, parametersOf } from './command.ts';
 import { conclave, scopeOf } from './command-tree.ts';
 import type { CommonInput } from './common-input.ts';
 import type { Scope } from './context.ts';
-import { exitCodes, Failure } from './failure.ts';
+import { exitCodes, Failure, meantBy } from './failure.ts';
 import { helpOf, usageOf } from './help.ts';
 import type { Terminal } from './output/terminal.ts';
 
@@ -96,7 +95,7 @@ function doubtOf({ verbs = [], verbHints, run }: Command, first: string | undefi
   const hint = verbHints?.get(first);
   if (hint !== undefined) return `unknown command "${first}": ${hint}`;
   const names = verbs.map(({ name }) => name);
-  const meant = nearest(first, names) ?? (/^(rm|del|delete)$/.test(first) ? names.find((name) => name === 'remove') : undefined);
+  const meant = meantBy(first, names) ?? (/^(rm|del|delete)$/.test(first) ? names.find((name) => name === 'remove') : undefined);
   if (meant !== undefined) return `unknown command "${first}": did you mean "${meant}"?`;
   const isListing = run !== undefined && /^(ls|list|show|get|status)$/.test(first);
   return isListing ? `unknown command "${first}": "${path.join(' ')}" shows them without it` : undefined;

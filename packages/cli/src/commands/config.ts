@@ -1,9 +1,8 @@
 import type { HistoryOptions, SettingChanged, SettingsNames, SettingsProgress } from '@conclave/recipes/operations';
 import type { ConclaveError } from '@conclave/sdk';
-import { nearest } from '@conclave/wire/internal/text';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure, inCommandWords, missingValue } from '../failure.ts';
+import { exitCodes, Failure, inCommandWords, meantBy, missingValue } from '../failure.ts';
 import { textOfFile } from '../files.ts';
 import { changeLine, changeTable, isTrialEnd, outcome } from '../output/change.ts';
 import { line, type View } from '../output/layout.ts';
@@ -110,7 +109,7 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
     cli.exitCode = exitCodes[last.problems.some(({ code }) => code === 'permission-denied') ? 'denied' : 'not-found'].code;
     const paths = (await config.get(target, cli.request)).settings.map((setting) => setting.path);
     const lastName = (one: string): string => one.slice(one.lastIndexOf('.') + 1);
-    const name = paths.map(lastName).find((one) => one === lastName(path)) ?? nearest(lastName(path), paths.map(lastName));
+    const name = paths.map(lastName).find((one) => one === lastName(path)) ?? meantBy(lastName(path), paths.map(lastName));
     const meant = paths.filter((one) => lastName(one) === name).slice(0, 5);
     if (meant.length > 0) cli.terminal.say(`Did you mean ${meant.map((one) => `"${one}"`).join(' or ')}?`);
   },

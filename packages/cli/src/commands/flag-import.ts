@@ -1,9 +1,8 @@
 /** Import of a file of flags, for the verb of `flags`. */
 
 import type { CheckedFlagImport, FlagImport, FlagInfo } from '@conclave/recipes/operations';
-import { nearest } from '@conclave/wire/internal/text';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure } from '../failure.ts';
+import { exitCodes, Failure, meantBy } from '../failure.ts';
 import { declaredDefault, differenceLines, killEffect, manualChangeWarning, summaryLine } from '../output/flags.ts';
 import { count } from '../output/text.ts';
 import { adoptEqualValues } from './changes.ts';
@@ -135,6 +134,6 @@ async function creationOf(project: string, cli: Context): Promise<{ readonly isN
   const ops = await cli.operations();
   const { flags, evaluators } = await ops.flags.list({ project, ...cli.request });
   if (flags.length + evaluators.length > 0) return {};
-  const similarProject = nearest(project, [...new Set((await ops.flags.list(cli.request)).flags.map((flag) => flag.project))]);
+  const similarProject = meantBy(project, [...new Set((await ops.flags.list(cli.request)).flags.map((flag) => flag.project))]);
   return { isNewProject: true, ...(similarProject !== undefined && { similarProject }) };
 }

@@ -1,9 +1,8 @@
 import type { FlagDefinition, PlainFlag } from '@conclave/recipes';
 import type { FlagFilter, FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
-import { nearest } from '@conclave/wire/internal/text';
 import { type Command, confirmOptions, dryRunOption, exitCodeOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, Failure, failureOf, notFound } from '../failure.ts';
+import { assertPermitted, Failure, failureOf, meantBy, notFound } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import { differenceLines, evaluations, flagDetails, isRemoved, killEffect, overview, summaryLine } from '../output/flags.ts';
@@ -466,7 +465,7 @@ async function setValue(input: Named & Definition, value: PlainFlag, cli: Contex
 
 function warnIfSimilar(flag: string, { flags }: FlagList, cli: Context): void {
   const names = flags.map(({ name }) => name);
-  const similar = nearest(flag, names);
+  const similar = meantBy(flag, names);
   if (similar !== undefined) cli.terminal.warn(`the flag ${flag} is new, and ${similar} exists: check the name`);
 }
 
