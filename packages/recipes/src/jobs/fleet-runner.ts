@@ -316,6 +316,7 @@ export class FleetRunner implements Runner {
       return;
     }
     this.#stored = copy;
+    this.#store.noteProgress(copy);
     this.#warnOfInvalid(copy);
     if (copy.pause !== undefined && activeRun(copy)?.request === null) this.#worker.wake();
   }
@@ -379,7 +380,7 @@ export class FleetRunner implements Runner {
 
   /**
    * Writes this process's pattern again if the stored definition has another. The definition must have the newest pattern that still has a
-   * process, because the next start finds the missed times by it.
+   * process, because the next start finds the missed times by it. Also writes a `since` that has moved past lost runs.
    */
   #restorePatternLater(): void {
     const { client, name, lifetime } = this.#job;
@@ -390,7 +391,7 @@ export class FleetRunner implements Runner {
     this.#restoring?.cancel();
     this.#restoring = undefined;
     const own = this.#store.definitionIn(stored);
-    if (stored.definition === undefined || isSamePattern(stored.definition, own)) return;
+    if (stored.definition === undefined || (isSamePattern(stored.definition, own) && stored.definition.since === own.since)) return;
     const restore = (): void => {
       if (this.#isOver()) return;
       this.#store.restoreDefinition(stored, { signal: lifetime.signal }).catch((err: unknown) => {

@@ -22,9 +22,9 @@ import type { Problem } from '../core/listings/listing.ts';
 import type { JobKeys } from './layout.ts';
 import { isSamePattern } from './pattern.ts';
 import type { PatternHistory } from './pattern-history.ts';
-import { briefRun, type JobRun, runsMax, storedRun } from './run.ts';
+import { briefRun, isoOf, type JobRun, runsMax, storedRun } from './run.ts';
 import { addRun, emptyRecord, type RunRecord, writeRecord } from './run-record.ts';
-import { type JobDefinition, type StoredJob, slotsOf, storedJob } from './stored-job.ts';
+import { type JobDefinition, type StoredJob, settledUntil, slotsOf, storedJob } from './stored-job.ts';
 import type { Timetable } from './timetable.ts';
 
 export interface JobStoreInit {
@@ -78,15 +78,30 @@ export class JobStore {
   limitedBy: unknown;
   /** Set once the user could use all keys. A later denial then blocks the job, which would otherwise go on and ignore pauses. */
   #hadAllKeys = false;
+  /** Time up to which this process has seen the job settled. `isLost` is set while the keys no longer show that. */
+  #settled = { until: 0, isLost: false };
 
   constructor(init: JobStoreInit) {
     this.#init = init;
   }
 
-  /** Returns the definition of this process, with the time from which its pattern has applied in the fleet. */
+  /** Notes how far the job has come. A record goes back without a loss if a clock was ahead, but then keeps its spans. */
+  noteProgress(job: StoredJob): void {
+    const until = settledUntil(job);
+    const isLost = Math.max(until, job.record?.done?.at(-1)?.[1] ?? 0) < this.#settled.until;
+    this.#settled = { until: isLost ? this.#settled.until : until, isLost };
+  }
+
+  /**
+   * Returns the definition of this process, with the time from which its pattern has applied in the fleet. If the store has lost runs
+   * that this process has seen, that time follows them, so that they are not overdue.
+   */
   definitionIn({ definition: stored }: StoredJob): JobDefinition {
-    const { definition } = this.#init;
-    return stored !== undefined && isSamePattern(stored, definition) ? { ...definition, since: stored.since } : definition;
+    const { client, definition } = this.#init;
+    const { since } = stored !== undefined && isSamePattern(stored, definition) ? stored : definition;
+    const { until, isLost } = this.#settled;
+    const isMoved = (isLost || stored === undefined) && Date.parse(since) < until && until <= client.runtime.wall();
+    return { ...definition, since: isMoved ? isoOf(until) : since };
   }
 
   /** Finds out which keys the user may use, and reads them. @throws ConclaveError `permission-denied`, `no-space`, … */

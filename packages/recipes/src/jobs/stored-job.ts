@@ -23,7 +23,7 @@ export interface JobDefinition {
   readonly maxAttempts: number | null;
   /** Null for no limit. */
   readonly timeLimitMs: number | null;
-  /** Time from which the pattern and the time zone have applied. */
+  /** Time from which the pattern and the time zone have applied. It moves past the runs that the store has lost, as in a restore. */
   readonly since: string;
 }
 
@@ -233,7 +233,7 @@ export function activeRun({ scheduled, manual, holder }: StoredJob): JobRun | un
  * from {@link overdueMs} later on.
  */
 export function expectedAt(job: StoredJob, definition: JobDefinition | undefined, timetable: Timetable | undefined): number | undefined {
-  const { record, pause, resumedAt, scheduled, manual, requests } = job;
+  const { pause, scheduled, manual, requests } = job;
   const current = activeRun(job);
   const endOf = (run: JobRun | undefined): number | undefined => (run?.endedAt ? Date.parse(run.endedAt) : undefined);
   const times: number[] = [];
@@ -243,13 +243,18 @@ export function expectedAt(job: StoredJob, definition: JobDefinition | undefined
   for (const { at } of requests) if (at !== null) times.push(latestOf([Date.parse(at), free]));
   if (pause === undefined && definition !== undefined) {
     const { since, overlap } = definition;
-    // A manual run makes up for the times up to its own.
-    const madeUp = manual.map(({ dueAt, startedAt }) => Math.min(Date.parse(dueAt), Date.parse(startedAt)));
     const skipped = overlap === 'skip' ? [endOf(scheduled[0]), endOf(manual[0]), limit] : [];
-    const next = timetable?.after(latestOf([Date.parse(since), record && lastOf(record), resumedAt, ...madeUp, ...skipped]));
+    const next = timetable?.after(latestOf([Date.parse(since), settledUntil(job), ...skipped]));
     if (next !== undefined) times.push(next);
   }
   return times.length === 0 ? undefined : times.reduce((one, other) => Math.min(one, other));
+}
+
+/** Returns the time up to which the keys expect no scheduled run any more; 0 if they have none. */
+export function settledUntil({ record, resumedAt, manual }: StoredJob): number {
+  // A manual run makes up for the times up to its own.
+  const madeUp = manual.map(({ dueAt, startedAt }) => Math.min(Date.parse(dueAt), Date.parse(startedAt)));
+  return latestOf([record && lastOf(record), resumedAt, ...madeUp]);
 }
 
 function latestOf(times: readonly (number | undefined)[]): number {

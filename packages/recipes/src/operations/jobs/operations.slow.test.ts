@@ -1,9 +1,11 @@
 import { type Lock, once, type ScheduleOptions, schedule } from '@conclave/recipes';
 import { type JobAnswer, type JobInfo, operations } from '@conclave/recipes/operations';
-import { type Client, type Namespace, prefix } from '@conclave/sdk';
+import { type Client, connect, type Namespace, prefix, put } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings, eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
+import { loopback, systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 
 const never = '0 0 3 1 1 * 2999';
@@ -127,6 +129,29 @@ onEveryTarget('a schedule with authentication', (target) => {
   });
 });
 
+test('a daily job that has run is not overdue after its store restarts empty', async () => {
+  const system = systemRuntime();
+  let aheadMs = Date.UTC(2030, 0, 1, 2) - system.wall();
+  const runtime = Object.assign(Object.create(system), { wall: () => system.wall() + aheadMs });
+  const network = loopback({ runtime: system });
+  const serve = () => startServer({ name: 'store', network, log: false });
+  await using first = await serve();
+  await using client = await connect({ endpoints: 'store', transport: network.transport, runtime, log: false });
+  const listed = async () => (await operations(client).jobs.list()).jobs[0];
+  const job = await schedule(client, 'nightly', '0 3 * * *', { timezone: 'UTC' }, () => undefined);
+  aheadMs += 3_660_000;
+  // A change of its keys makes the schedule read the clock.
+  await client.put('conclave/schedule/jobs/nightly/first', '');
+  await eventually('the job has run', async () => (await listed())?.runs[0]?.result === 'succeeded');
+  await first.close();
+  await using _second = await serve();
+  await eventually('the job is stored again', async () => (await listed())?.definition != null);
+  expect(await listed()).toMatchObject({ runs: [], overdueSince: null });
+  await job.close();
+  aheadMs += 86_400_000;
+  expect(await listed()).toMatchObject({ overdueSince: '2030-01-02T03:00:00.000Z' });
+});
+
 describe('in virtual time', () => {
   const minute = 60_000;
   const start = Date.UTC(2000, 0, 1);
@@ -203,6 +228,64 @@ describe('in virtual time', () => {
     await advanceTo(4.5);
     expect(ran).toEqual([2, -7, 4, 4]);
     expect((await shown()).runs.map(({ request }) => request?.revision)).toEqual([undefined, revisions[1], revisions[0], undefined]);
+  });
+
+  /** Each returns the step that takes later keys of the job away. */
+  const losses = {
+    'its removal': async () => () => jobs.remove('job'),
+    'the deletion of its record': async () => () => operator.delete('conclave/schedule/runs/job'),
+    'a restore': async () => {
+      const { kvs } = await operator.list(prefix('conclave/schedule/'));
+      return async () => {
+        await operator.delete(prefix('conclave/schedule/control/'));
+        await operator
+          .txn()
+          .then(...kvs.map(({ key, value }) => put(key, value)))
+          .commit();
+      };
+    },
+  };
+
+  test.each(Object.entries(losses))(
+    'a time that has run is not overdue after %s, but a later one without a process is',
+    async (_, prepare) => {
+      const { job } = await join('*/10 * * * *');
+      await advanceTo(11);
+      const lose = await c.run<() => Promise<unknown>>(prepare());
+      await advanceTo(22);
+      await c.run(lose());
+      await advanceTo(22.1);
+      expect(await shown()).toMatchObject({ overdueSince: null });
+      expect(job.state.isOverdue).toBe(false);
+      await c.run(job.close());
+      await advanceTo(31);
+      expect(await shown()).toMatchObject({ overdueSince: at(30).toJSON() });
+      expect(ran).toEqual([10, 20]);
+    },
+  );
+
+  test.each(['was run by hand', 'fell into a pause'])('a time that %s is not overdue after a removal', async (how) => {
+    const { job } = await join('10 * * * *', { missed: 'skip' });
+    await c.run(jobs.pause('job'));
+    await advanceTo(12);
+    await c.run(how === 'was run by hand' ? jobs.run('job', { dueAt: at(10) }) : jobs.resume('job'));
+    await advanceTo(13);
+    await c.run(jobs.remove('job'));
+    await advanceTo(13.1);
+    expect(await shown()).toMatchObject({ overdueSince: null });
+    expect(job.state.isOverdue).toBe(false);
+  });
+
+  test('a time that nobody has run stays overdue when the record is lost', async () => {
+    const { client, job } = await join('*/10 * * * *', { missed: 'skip' });
+    await advanceTo(19);
+    c.isolate(client);
+    await c.run(operator.delete('conclave/schedule/runs/job'));
+    await advanceTo(26);
+    c.heal();
+    await advanceTo(28);
+    expect(await shown()).toMatchObject({ overdueSince: at(20).toJSON() });
+    expect(job.state.isOverdue).toBe(true);
   });
 
   test('a request that no process takes makes the job overdue, and can be withdrawn', async () => {
