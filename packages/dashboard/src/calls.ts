@@ -120,11 +120,7 @@ export const calls = {
   'leaders.depose': write((ops, { name, token, preview }: Holder, by) => ops.leaders.depose(name, { token, preview, ...by })),
   'jobs.run': write((ops, { name, dueAt }: Named & { dueAt?: string | undefined }, by) => ops.jobs.run(name, { dueAt, ...by })),
   'jobs.pause': write((ops, { name }: Named, by) => ops.jobs.pause(name, by)),
-  'jobs.resume': write(async (ops, { name, pausedAt }: Named & { pausedAt: string | null }, by) => {
-    const { pause } = (await ops.jobs.get(name)).job;
-    if (pause !== null && pause.at !== pausedAt) throw new Refusal(409, 'conflict', `${name} was paused again, so it stays paused`);
-    return await ops.jobs.resume(name, by);
-  }),
+  'jobs.resume': write((ops, { name, ifRevision }: Named & Seen, by) => ops.jobs.resume(name, { ifRevision, ...by })),
   'jobs.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.jobs.remove(name, { ifRevision, ...by })),
   'services.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.services.forget(name, { ifRevision, ...by })),
   'leaders.forget': write((ops, { name, ifRevision }: Named & Seen, by) => ops.leaders.forget(name, { ifRevision, ...by })),

@@ -141,7 +141,7 @@ export type {
 export type { RolloutPlan } from './operations/flags/rollout-plan.ts';
 export type { RolloutState } from './operations/flags/rollout-runner.ts';
 export type { JobInfo, OnceInfo } from './operations/jobs/job-list.ts';
-export type { JobAnswer, JobList, JobOperations, OnceList } from './operations/jobs/operations.ts';
+export type { JobAnswer, JobList, JobOperations, JobResumeOptions, OnceList } from './operations/jobs/operations.ts';
 export type {
   DeletedKey,
   DeletedKeys,

@@ -161,3 +161,15 @@ test('Delete, Undo and Revive say that they turn a feature on, and where', async
   expect(await textOf('Revive payments', 'Revive')).toContain(turnsOn);
   expect(await textOf('Undo kill of payments', 'Undo')).toContain(turnsOn);
 });
+
+test('a resume leaves a later pause of a job, also if neither pause has a time', async () => {
+  await using _job = await schedule(client, 'sweep', '0 3 * * *', () => undefined);
+  const pause = () => client.put('conclave/schedule/control/sweep/pause', '{}');
+  await pause();
+  await show(page, 'jobs');
+  await button('Resume sweep').click();
+  await ops.jobs.resume('sweep');
+  await pause();
+  expect(await refusalOf('Resume')).toContain('was paused again, so it stays paused');
+  expect((await ops.jobs.get('sweep')).job.pause).not.toBeNull();
+});

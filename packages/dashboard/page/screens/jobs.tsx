@@ -352,15 +352,15 @@ function Controls({ job }: { job: JobRow }) {
       {pause === null ? (
         <Action label="Pause" about={name} dialog={pausing} />
       ) : (
-        <Action label="Resume" about={name} dialog={() => <Resume job={job} />} />
+        <Action label="Resume" about={name} dialog={() => <Resume job={job} ifRevision={pause.revision} />} />
       )}
       {absence && <Forget kind="job" absence={absence} losses={losses} />}
     </>
   );
 }
 
-function Resume({ job }: { job: JobRow }) {
-  const { name, pause, definition } = job;
+function Resume({ job, ifRevision }: { job: JobRow; ifRevision: string }) {
+  const { name, definition } = job;
   // Another time of the pattern may pass while the dialog is open.
   const { runsAtResume } = useFeed('jobs', {}, { name }).value?.rows[0] ?? job;
   const runs = `${runsAtResume === 100 ? 'at least ' : ''}${count(runsAtResume, 'run')}`;
@@ -369,7 +369,7 @@ function Resume({ job }: { job: JobRow }) {
       title={`Resume ${name}?`}
       verb="Resume"
       done={`${name} runs on its schedule again.`}
-      run={(reason) => call('jobs.resume', { name, pausedAt: pause?.at ?? null, reason })}
+      run={(reason) => call('jobs.resume', { name, ifRevision, reason })}
     >
       <p>
         {runsAtResume > 0

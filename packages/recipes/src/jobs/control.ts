@@ -60,14 +60,15 @@ export async function control(client: Namespace, name: string, command: Command,
   const plan = ({ keys: stored }: Snapshot): Writes => {
     if (command.action !== 'run') {
       if (stored.has(keys.pause) === (action === 'pause')) return new Map();
+      if (command.ifRevision !== undefined && stored.get(keys.pause)?.modRevision !== command.ifRevision)
+        throw conflict(`the job "${name}" was paused again, so it stays paused`);
       return withResumed(client, keys, new Map([[keys.pause, action === 'pause' ? order() : undefined]]));
     }
     const request = keys.requests + (command.dueAt ?? 'now');
     waiting = stored.get(request)?.modRevision;
     if (waiting !== undefined) return new Map();
     if (stored.size < requestsMax) return new Map([[request, order()]]);
-    const message = `${requestsMax} requests already wait for the job "${name}", so nothing was written: let them run first`;
-    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    throw conflict(`${requestsMax} requests already wait for the job "${name}", so nothing was written: let them run first`);
   };
   const targets = [action === 'run' ? prefix(keys.requests) : keys.pause];
   const record = { client, scope: keys.scope, action, by, reason, isEdit: (key: string) => key !== keys.resumed };
@@ -79,6 +80,10 @@ export async function control(client: Namespace, name: string, command: Command,
 function withResumed(client: Namespace, keys: JobKeys, writes: Writes): Writes {
   if (!writes.has(keys.pause) || writes.get(keys.pause) !== undefined) return writes;
   return new Map([...writes, [keys.resumed, JSON.stringify({ at: isoOf(client.runtime.wall()) })]]);
+}
+
+function conflict(message: string): ConclaveError {
+  return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
 }
 
 function isRequest(key: string): boolean {
@@ -103,8 +108,7 @@ export const jobChanges: ChangeSource = {
     const plan = (now: Snapshot): Writes => {
       const hasStarted = edits.some(({ key, value }) => isRequest(key) && value !== null && !now.keys.has(key));
       if (!hasStarted) return withResumed(client, keys, undoWrites(now, undo));
-      const message = `the request for the job "${name}" no longer waits, so nothing was written: a run that has started cannot be undone`;
-      throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+      throw conflict(`the request for the job "${name}" no longer waits, so nothing was written: a run that has started cannot be undone`);
     };
     return await recordedUndo(client, undo, { subject: `the job "${name}"`, plan, isEdit: (key) => key !== keys.resumed });
   },

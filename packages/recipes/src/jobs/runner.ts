@@ -45,8 +45,9 @@ export interface Runner {
   control(command: Command, options: ChangeOptions): Promise<bigint>;
 }
 
-/** Change that a person makes to a job. */
-export type Command = Authorship & ({ readonly action: 'pause' | 'resume' } | { readonly action: 'run'; readonly dueAt: string | null });
+/** Change that a person makes to a job. With `ifRevision`, a resume ends only the pause of that revision. */
+export type Command = Authorship &
+  ({ readonly action: 'pause' | 'resume'; readonly ifRevision?: bigint } | { readonly action: 'run'; readonly dueAt: string | null });
 
 export const initialState: ScheduleState = {
   isSynced: false,

@@ -30,8 +30,8 @@ export interface JobInfo {
   readonly definition: JobDefinition | null;
   /** Next time of the pattern, also during a pause. Null if there is none, or if the pattern is not known. */
   readonly nextAt: string | null;
-  /** Null if the job is not paused. */
-  readonly pause: JobOrder | null;
+  /** Null if the job is not paused. Its revision is for the option `ifRevision` of `resume`. */
+  readonly pause: (JobOrder & { readonly revision: string }) | null;
   /** Number of runs that the end of the pause would start now, by the option `missed`. Counts up to 100. */
   readonly runsAtResume: number;
   /** Requests that no process has taken yet, oldest first. */
@@ -166,7 +166,7 @@ function infoOf(name: string, job: Parsed, now: number): JobInfo {
     name,
     definition: stored.definition ?? null,
     nextAt: next === undefined ? null : isoOf(next),
-    pause: stored.pause ?? null,
+    pause: stored.pause ? { ...stored.pause, revision: `${stored.kvs.get(keysOf(name).pause)?.modRevision}` } : null,
     runsAtResume: runsAtResume(job, now),
     requests: stored.requests,
     running: runs.find(({ result }) => result === 'running') ?? null,

@@ -288,6 +288,24 @@ describe('in virtual time', () => {
     expect(job.state.isOverdue).toBe(true);
   });
 
+  test('a resume with ifRevision ends only that pause, whenever a new one arrives', async () => {
+    await join('30 * * * *');
+    const outcomes = new Set<string>();
+    for (let startMs = 0; startMs < 30; startMs++) {
+      await c.run(jobs.pause('job'));
+      const ifRevision = (await shown()).pause?.revision;
+      const resuming = new Promise<void>((resolve) => c.runtime.timer(15, resolve))
+        .then(() => jobs.resume('job', { ifRevision }))
+        .then(({ revision }) => (revision === '0' ? 'unchanged' : 'resumed'))
+        .catch(({ code }) => code);
+      await c.advance(startMs);
+      await c.run(operator.put('conclave/schedule/control/job/pause', '{}'));
+      outcomes.add(await c.run(resuming));
+      expect((await shown()).pause).not.toBeNull();
+    }
+    expect([...outcomes]).toEqual(['conflict', 'resumed']);
+  });
+
   test('a request that no process takes makes the job overdue, and can be withdrawn', async () => {
     await c.run((await join('30 * * * *')).job.close());
     const feed = c.record<JobAnswer<JobInfo | null>>(jobs.watchOne('job'));
@@ -381,7 +399,7 @@ describe('in virtual time', () => {
     await advanceTo(1.5);
     await c.run(operator.put('conclave/schedule/control/job/pause', 'by hand'));
     await advanceTo(2.5);
-    expect([ran, (await shown()).pause]).toEqual([[1], { at: null, by: null, reason: null }]);
+    expect([ran, (await shown()).pause]).toEqual([[1], { at: null, by: null, reason: null, revision: expect.any(String) }]);
   });
 
   test('bad input is rejected with its cure, and writes nothing', async () => {

@@ -1,17 +1,17 @@
 import { ConclaveError, type Feed, isConclaveError, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest } from '@conclave/sdk/internal';
-import { assertName, namePart, toName } from '../../core/arguments.ts';
+import { assertName, namePart, type RevisionLike, toName, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
+import { authorshipRules } from '../../core/journal/journal.ts';
 import { type RecordedSwap, recordedChange } from '../../core/journal/recorded-change.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import { type Listing, type ListQuery, readListing, watchListing } from '../../core/listings/listing.ts';
 import { NamedList, type NameFilter, Selection } from '../../core/listings/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, type Operator, readTable } from '../../core/operator.ts';
-import type { CallOptions } from '../../core/options.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../../core/operator.ts';
+import { aRevision, type CallOptions } from '../../core/options.ts';
 import { presenceKeysOf } from '../../core/presence/presence.ts';
 import { commandOf, control, type RunOptions } from '../../jobs/control.ts';
 import { keysOf, nameIn, onceDoneRoot, recordRoot } from '../../jobs/layout.ts';
-import type { Command } from '../../jobs/runner.ts';
 import { type Absences, absenceCheck, dropRecord, type ForgetOptions, forgetTable } from '../core/absence.ts';
 import { type JobInfo, jobQuery, type OnceInfo, onceQuery } from './job-list.ts';
 
@@ -27,9 +27,15 @@ export interface OnceList extends Listing {
   readonly runs: readonly OnceInfo[];
 }
 
+export interface JobResumeOptions extends ChangeOptions {
+  /** Revision of the pause to end. A later pause stays, and causes a `conflict`. Default: any pause. */
+  readonly ifRevision?: RevisionLike | undefined;
+}
+
 /** Number of names among which a mistyped one is looked for. */
 const namesMax = 10_000;
 
+const resumeTable = new OperationTable<JobResumeOptions>('jobs.resume', { ...authorshipRules, ifRevision: aRevision });
 const jobList = new NamedList('jobs', 'a job', jobQuery);
 const onceList = new NamedList('jobs', 'a job', onceQuery);
 
@@ -43,9 +49,9 @@ const onceList = new NamedList('jobs', 'a job', onceQuery);
  * const nightly = await schedule(client, 'nightly', '0 3 * * *', () => console.log('closing the books'));
  * const ops = operations(client, { by: 'ada' });
  * for (const { name, nextAt, isOverdue, runs } of (await ops.jobs.list()).jobs) console.log(name, nextAt, isOverdue, runs[0]?.result);
- * await ops.jobs.pause('nightly', { reason: 'the database is moving' });
+ * const paused = await ops.jobs.pause('nightly', { reason: 'the database is moving' });
  * await ops.jobs.run('nightly', { dueAt: '2026-01-31T03:00:00Z' });
- * await ops.jobs.resume('nightly');
+ * await ops.jobs.resume('nightly', { ifRevision: paused });
  * console.log((await ops.jobs.get('nightly')).job.requests);
  * ops.jobs.watch().subscribe(({ jobs }) => console.log(jobs.length)).unsubscribe();
  * ops.jobs.watchOne('nightly').subscribe(({ job }) => console.log(job?.running)).unsubscribe();
@@ -106,8 +112,8 @@ export class JobOperations {
    *
    * @throws ConclaveError `invalid-argument` for an unknown name, `conflict` if 100 requests wait, …
    */
-  run(name: string, options: RunOptions = {}): Promise<Changed> {
-    return this.#control('run', name, options);
+  async run(name: string, options: RunOptions = {}): Promise<Changed> {
+    return await this.#control(name, commandOf('run', options, this.#operator.by));
   }
 
   /**
@@ -115,17 +121,20 @@ export class JobOperations {
    *
    * @throws ConclaveError `invalid-argument` for an unknown name, …
    */
-  pause(name: string, options: ChangeOptions = {}): Promise<Changed> {
-    return this.#control('pause', name, options);
+  async pause(name: string, options: ChangeOptions = {}): Promise<Changed> {
+    return await this.#control(name, commandOf('pause', options, this.#operator.by));
   }
 
   /**
    * Ends a pause. Its times are made up for only with `missed: 'last'` or `'all'`.
    *
-   * @throws ConclaveError `invalid-argument` for an unknown name, …
+   * @throws ConclaveError `invalid-argument` for an unknown name, `conflict`, …
    */
-  resume(name: string, options: ChangeOptions = {}): Promise<Changed> {
-    return this.#control('resume', name, options);
+  async resume(name: string, options: JobResumeOptions = {}): Promise<Changed> {
+    const { ifRevision, ...others } = resumeTable.check(options);
+    const { command, request } = commandOf('resume', others, this.#operator.by);
+    const seen = ifRevision === undefined ? {} : { ifRevision: toRevision(ifRevision, 'ifRevision') };
+    return await this.#control(name, { command: { ...command, ...seen }, request });
   }
 
   /**
@@ -201,15 +210,14 @@ export class JobOperations {
     };
   }
 
-  async #control(action: Command['action'], given: string, options: RunOptions): Promise<Changed> {
-    const { client, by } = this.#operator;
+  async #control(given: string, { command, request }: ReturnType<typeof commandOf>): Promise<Changed> {
+    const { client } = this.#operator;
     const name = nameOf(given);
-    const { command, request } = commandOf(action, options, by);
     const { record, definition, pause } = keysOf(name);
     const { keys } = await etcdStore(client).read([record, definition, pause], request);
     if (keys.size === 0) throw await this.#unknown(name, recordRoot, request);
     const revision = await control(client, name, command, request);
-    if (!keys.has(definition) && action !== 'resume') {
+    if (!keys.has(definition) && command.action !== 'resume') {
       const message = `the job "${name}" has no process that follows pauses and requests: check the permissions of its processes`;
       client.runtime.log.warn({ code: 'CONCLAVE_JOB_LIMITED', schedule: name }, message);
     }
