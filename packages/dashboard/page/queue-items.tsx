@@ -4,10 +4,11 @@ import type { QueueItemInfo, QueueItemState, WorkQueueInfo } from '@conclave/rec
 import { useState } from 'preact/hooks';
 import { call, useFeed } from './connection.ts';
 import { Action, Dialog } from './dialog.tsx';
+import { ExactTime } from './exact-time.tsx';
 import { count, cut, indented, number, size } from './format.ts';
 import { Badge, Code, Detail, Loaded, Muted, Notice, Process, Time } from './parts.tsx';
 import { linkTo, linkWith, useParameter } from './place.ts';
-import { Table } from './table.tsx';
+import { Search, Table } from './table.tsx';
 
 interface ItemProps {
   readonly name: string;
@@ -27,9 +28,13 @@ export type CountedQueue = WorkQueueInfo & { readonly seenAt: string };
 /** @param queue - undefined until the items are counted */
 export function QueueItems({ name, queue }: { name: string; queue: CountedQueue | undefined }) {
   const given = useParameter('state') ?? '';
-  const state = Object.hasOwn(states, given) ? (given as QueueItemState) : 'waiting';
+  const tab = Object.hasOwn(states, given) ? (given as QueueItemState) : 'waiting';
   const after = useParameter('after');
-  const answer = useFeed('queueItems', { name, state, after });
+  const id = useParameter('q') || undefined;
+  const answer = useFeed('queueItems', { name, state: tab, id, after });
+  // An id finds its item in any state.
+  const state = answer.value?.state ?? tab;
+  const empty = after === undefined ? states[state].empty : 'The items of this page have moved on.';
   // The store lists only forwards, so the way back is remembered: each position leads to that of the page before.
   const [earlier] = useState(() => new Map<string, string | undefined>());
   const next = answer.value?.next;
@@ -47,7 +52,10 @@ export function QueueItems({ name, queue }: { name: string; queue: CountedQueue 
             </a>
           ))}
         </nav>
-        <div class="tools">{queue && (state === 'dead' && queue.dead > 1 ? <AllLetters queue={queue} /> : <Summary queue={queue} />)}</div>
+        <div class="tools">
+          {queue && (state === 'dead' && queue.dead > 1 && !id ? <AllLetters queue={queue} /> : <Summary queue={queue} />)}
+          <Search label="Find an item by its id" delayMs={400} />
+        </div>
       </header>
       <Loaded answer={answer}>
         {({ items }) => (
@@ -55,12 +63,12 @@ export function QueueItems({ name, queue }: { name: string; queue: CountedQueue 
             label={`${states[state].label} items`}
             rows={items}
             idOf={({ position, revision }) => position + revision}
-            empty={after === undefined ? states[state].empty : 'The items of this page have moved on.'}
+            empty={id === undefined ? empty : 'No item has exactly this id. It may have finished, or was removed.'}
             columns={[
               { title: 'Item', kind: 'name', cell: (item) => <Content item={item} /> },
               state === 'running' && { title: 'Consumer', cell: (item) => <Worker item={item} /> },
               state === 'running' && { title: 'Running for', cell: (item) => <RunningFor item={item} /> },
-              state === 'delayed' && { title: 'Due', cell: ({ dueAt }) => (dueAt === null ? 'now' : <Time at={dueAt} />) },
+              state === 'delayed' && { title: 'Due', cell: ({ dueAt }) => (dueAt === null ? 'now' : <ExactTime at={dueAt} />) },
               items.some(({ error }) => error !== null) && { title: 'Last error', kind: 'wide', cell: (item) => <Failure item={item} /> },
               { title: 'Age', cell: ({ addedAt }) => <Time at={addedAt} isAge /> },
               { title: 'Priority', kind: 'number', cell: ({ priority }) => priority },

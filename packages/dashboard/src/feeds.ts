@@ -122,8 +122,8 @@ export const feeds = {
     ({ queue, revision }) => ({ queue, seenAt: revision }),
   ),
   queueItems: live(
-    ({ ops }, { name, state, after }: Named & Pick<QueueItemFilter, 'state' | 'after'>) =>
-      ops.queues.watchItems(`${name}`, { state, after, limit: 10 }),
+    ({ ops }, { name, state, id, after }: Named & Pick<QueueItemFilter, 'state' | 'id' | 'after'>) =>
+      ops.queues.watchItems(`${name}`, { state, id, after, limit: 10 }),
     whole,
   ),
   services: live(({ ops }) => ops.services.watch(), servicesView),

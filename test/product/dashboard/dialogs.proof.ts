@@ -111,6 +111,23 @@ test('moves the focus to the next row when a row is removed', async () => {
   expect(await button('Remove second').count()).toBe(0);
 });
 
+test('finds a timer by its id, and shows its time with the zone as it moves', async () => {
+  const { client, page, button, see } = await start(400);
+  const reminders = await queue(client, 'reminders');
+  const set = (at: string) => reminders.add(0, { id: 'order/42', at: new Date(at), replace: true });
+  await reminders.add(0, { id: 'other' });
+  await set('2999-03-01T09:00:00Z');
+  await show(page, 'queues?name=reminders');
+  await page.getByRole('searchbox', { name: 'Find an item by its id' }).fill('order/42');
+  await see('1 Mar, 09:00:00 UTC');
+  expect(await button('Remove other').count()).toBe(0);
+  await set('2999-03-01T17:00:00Z');
+  await page.getByRole('table', { name: 'Delayed items' }).getByText('1 Mar, 17:00:00 UTC').waitFor();
+  expect(await violationsOf(page)).toEqual([]);
+  await reminders.remove('order/42');
+  await see('No item has exactly this id');
+});
+
 test('warns of the last instance by the live state, also for a weight of 0', async () => {
   const { client, ops, page, dialog, button } = await start();
   for (const id of ['a', 'ab']) await register(client, 'cart', { id, address: `${id}.example.com:80` });

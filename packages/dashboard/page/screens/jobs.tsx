@@ -4,6 +4,7 @@ import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { Charts } from '../charts.tsx';
 import { call, now, useFeed, type View } from '../connection.ts';
 import { Action, Choice, Dialog } from '../dialog.tsx';
+import { ExactTime } from '../exact-time.tsx';
 import { clockTime, count, duration, elapsed, fullTime, zonedTime } from '../format.ts';
 import { Author, Badge, Card, Detail, Empty, Facts, Heading, Loaded, Muted, Notice, Process, Time, type Tone } from '../parts.tsx';
 import { linkTo, replaceParameters, useParameter } from '../place.ts';
@@ -280,15 +281,6 @@ function Next({ job: { pause, nextAt, definition, absence } }: { job: JobRow }) 
   if (absence !== null && !absence.isUncertain) return <Muted>no process</Muted>;
   if (pause !== null) return <Muted>paused</Muted>;
   return nextAt === null && definition !== null ? <Muted>never</Muted> : <ExactTime at={nextAt} />;
-}
-
-function ExactTime({ at }: { at: string | null }) {
-  return (
-    <>
-      <Time at={at} />
-      {at && <Detail>{zonedTime(Date.parse(at))}</Detail>}
-    </>
-  );
 }
 
 function Runs({ jobs }: { jobs: readonly JobInfo[] }) {

@@ -15,6 +15,7 @@ import {
 import { invalidArgument } from '../../core/errors.ts';
 import { timeIn } from '../../core/identity.ts';
 import type { Listing } from '../../core/listings/listing.ts';
+import { locate } from '../../queue/item-search.ts';
 import {
   entryIn,
   fieldsOf,
@@ -67,6 +68,8 @@ export interface QueueItemInfo {
 export interface QueueItemFilter {
   /** Default: `waiting`. */
   readonly state?: QueueItemState | undefined;
+  /** Lists only the item with this id, in whatever state it is. That may take a search of all waiting and delayed keys. Default: all. */
+  readonly id?: string | undefined;
   /** Continues a list with its `next`. Default: the first page. */
   readonly after?: string | undefined;
   /** Number of items, from 1 to 100. Default: 25. */
@@ -114,19 +117,23 @@ export async function readItemPage(
   query: PageQuery,
   options: RequestOptions,
 ): Promise<Omit<QueueItemPage, 'isSynced' | 'problems'>> {
-  const { name, state = 'waiting', limit = 25, reveal = false } = query;
-  const after = query.after === undefined ? undefined : keyAt(query.after, state);
+  const { name, limit = 25, reveal = false } = query;
+  const after = query.after === undefined ? undefined : keyAt(query.after, query.state ?? 'waiting');
   const space = client.namespace(rootOf(name));
-  const { responses, revision } = await readAll(space, [list(prefix(state === 'running' ? keys.consumers : keys.tails))], options);
-  const [{ kvs: listed }] = responses;
+  const located = query.id === undefined ? undefined : await locate(space, query.id, () => options);
+  const state = stateOf(located?.entry?.key ?? '') ?? query.state ?? 'waiting';
+  const side = await space.list(prefix(state === 'running' ? keys.consumers : keys.tails), { ...options, revision: located?.revision });
+  const revision = located?.revision ?? side.revision;
   const search = { space, options: { ...options, revision }, after, limit: limit + 1 };
   const readers = {
-    waiting: () => readWaiting(listed, search),
+    waiting: () => readWaiting(side.kvs, search),
     running: () => readRunning(search),
     delayed: () => readParked(query, 'delayed', search),
     dead: () => readParked(query, 'dead', search),
   };
-  const found = await readers[state]();
+  // The search returns a waiting or delayed entry without its content.
+  const readLocated = async () => (located?.entry ? (await space.list(located.entry.keyBytes, search.options)).kvs : []);
+  const found = await (located === undefined ? readers[state]() : readLocated());
   const kvs = found.slice(0, limit);
   const values = await readKeys(
     space,
@@ -134,7 +141,7 @@ export async function readItemPage(
     search.options,
   );
   const nowMs = client.runtime.wall();
-  const consumers = consumersIn(state === 'running' ? listed : [], nowMs);
+  const consumers = consumersIn(state === 'running' ? side.kvs : [], nowMs);
   const items = kvs.map((kv, at): QueueItemInfo => {
     const entry = entryIn(kv);
     const stored = values[at];

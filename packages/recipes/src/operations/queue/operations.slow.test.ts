@@ -137,6 +137,22 @@ describe('the operations on a queue', () => {
     });
   });
 
+  test('finds an item by its id in every state, and after it has moved', async () => {
+    await using it = await start();
+    const find = (id: string) => it.queues.items('mails', { id, state: 'dead' });
+    await it.run(async () => {
+      for (const id of ['dead', 'running', 'waiting', 'eu/moved']) await it.mails.add(id, { id });
+      await it.mails.add('delayed', { id: 'delayed', delayMs: 3_600_000 });
+      await it.join((id) => (id === 'dead' ? Promise.reject(new Error('no paper')) : forever()), { maxAttempts: 1 });
+      await it.wait(1_000);
+      await it.queues.runItem('mails', 'eu/moved');
+      for (const state of ['dead', 'running', 'delayed'] as const)
+        expect(await find(state)).toMatchObject({ state, items: await it.items(state), next: null });
+      expect([...(await find('eu/moved')).items, ...(await find('waiting')).items]).toEqual(await it.items('waiting'));
+      expect((await find('moved')).items).toEqual([]);
+    });
+  });
+
   test('shows a hung consumer, also after it has lost its item with its lease', async () => {
     await using it = await start();
     await it.run(async () => {

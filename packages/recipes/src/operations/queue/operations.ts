@@ -155,6 +155,7 @@ const listTable = new OperationTable<NameFilter & CallOptions>('queues.list', fi
 const watchTable = new OptionTable<NameFilter>('queues.watch', filterRules);
 const itemRules: Rules<QueueItemFilter> = {
   state: oneOf('waiting', 'delayed', 'running', 'dead'),
+  id: rule('the id of an item', (value) => typeof value === 'string' && value !== ''),
   after: rule('the field next of an earlier page', (value) => typeof value === 'string'),
   limit: wholeNumber(1, 100),
   reveal: aBoolean,
@@ -180,6 +181,7 @@ const deadLetterTable = new OperationTable<DeadLetterOptions>('a change of dead 
  * queues.watchOne('mails').subscribe((now) => console.log(now.queue?.waiting)).unsubscribe();
  * const { items, next } = await queues.items('mails', { state: 'delayed' });
  * if (next !== null) console.log(await queues.items('mails', { state: 'delayed', after: next }));
+ * console.log((await queues.items('mails', { id: 'reminder-42' })).items[0]?.dueAt);
  * queues.watchItems('mails', { state: 'running' }).subscribe((now) => console.log(now.items.length)).unsubscribe();
  * for (const item of items) await (item.attempts > 0 ? queues.runItem('mails', item) : queues.removeItem('mails', item));
  * for (const item of (await queues.items('mails', { state: 'dead' })).items) await queues.retryItem('mails', item);
@@ -241,7 +243,7 @@ export class WorkQueueOperations {
     return follow(client, [rootOf(validName)], (_, options) => readDetails(this.#readerOf(options), validName));
   }
 
-  /** Returns a page of the items in one state. It counts nothing, and is empty for an unknown queue. */
+  /** Returns a page of the items in one state, or the item with an `id`. It counts nothing, and is empty for an unknown queue. */
   async items(name: string, options: QueueItemFilter & CallOptions = {}): Promise<QueueItemPage> {
     const { deadlineMs, signal, ...filter } = itemsTable.check(options);
     const query = this.#queryOf(name, filter);
