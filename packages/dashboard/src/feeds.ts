@@ -1,4 +1,5 @@
 import type { FlagContext } from '@conclave/recipes';
+import { findingsOfQueue } from '@conclave/recipes/internal';
 import type { ChangeKind, FlagInfo, JobInfo, KeyName, QueueItemFilter, SettingsNames } from '@conclave/recipes/operations';
 import { keyOf } from './calls.ts';
 import { historyOf, leaseOf, leasesOf, mapped, namesOf, onceReady, searchOf, unusedOf } from './derived-feeds.ts';
@@ -119,7 +120,7 @@ export const feeds = {
   ),
   queue: live(
     ({ ops }, { name }: Named) => ops.queues.watchOne(`${name}`),
-    ({ queue, revision }) => ({ queue, seenAt: revision }),
+    ({ queue, revision }) => ({ queue, findings: queue === null ? [] : findingsOfQueue(queue), seenAt: revision }),
   ),
   queueItems: live(
     ({ ops }, { name, state, id, after }: Named & Pick<QueueItemFilter, 'state' | 'id' | 'after'>) =>

@@ -128,6 +128,20 @@ test('finds a timer by its id, and shows its time with the zone as it moves', as
   await see('No item has exactly this id');
 });
 
+test('shows the findings of a queue on its page, also if the doctor has put them into a group', async () => {
+  const { client, ops, page } = await start();
+  for (let at = 1; at <= 7; at++) await client.put(`conclave/queue/1/mails-${at}/dead/a`, '{"error":"no paper"}');
+  await (await queue(client, 'mails-7', { maxItems: 2 })).add(0, { delayMs: 3_600_000 });
+  await ops.queues.pause('mails-7', { reason: 'moving' });
+  await show(page, 'queues?name=mails-7');
+  const findings = page.getByRole('region', { name: 'What to do' });
+  await findings.getByText('Its limit of 2 includes dead letters').waitFor();
+  expect(await findings.getByRole('heading', { level: 3 }).count()).toBe(2);
+  expect(await page.getByRole('main').textContent()).toMatch(/Paused by.*moving/);
+  await findings.getByRole('link', { name: 'The queue mails-7 has 1 dead letter' }).click();
+  await page.getByRole('table', { name: 'Dead items' }).getByText('no paper').waitFor();
+});
+
 test('warns of the last instance by the live state, also for a weight of 0', async () => {
   const { client, ops, page, dialog, button } = await start();
   for (const id of ['a', 'ab']) await register(client, 'cart', { id, address: `${id}.example.com:80` });

@@ -2,7 +2,8 @@ import type { QueueConsumerInfo, QueuePause, WorkQueueInfo } from '@conclave/rec
 import { Charts } from '../charts.tsx';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
-import { count, elapsed, number, processName } from '../format.ts';
+import { Findings } from '../findings.tsx';
+import { count, elapsed, number } from '../format.ts';
 import { Author, Badge, Card, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
 import { type CountedQueue, QueueItems } from '../queue-items.tsx';
@@ -13,8 +14,6 @@ const example = `import { queue } from '@conclave/recipes/kit';
 const mails = await queue(client, 'mails');
 await mails.add({ to: 'ada@example.com' });`;
 
-/** Number of consumers that a notice names. */
-const namedMax = 5;
 const consumerRows = 50;
 
 export const queuesScreen: Screen = {
@@ -88,7 +87,13 @@ function One({ name }: { name: string }) {
         {queue && queue.waiting + queue.delayed > 0 && <Purge queue={queue} />}
       </Heading>
       {queue === null && <Notice tone="info">This queue has neither items nor consumers.</Notice>}
-      {queue && <Notices queue={queue} />}
+      {queue?.pause && (
+        <Notice tone="info">
+          <strong>Paused</strong> by <Author {...queue.pause} />
+          <p>Running items finish, and new items wait until the queue is resumed.</p>
+        </Notice>
+      )}
+      <Findings findings={answer.value?.findings ?? []} />
       {queue !== null && <QueueItems name={name} queue={queue} />}
       <Loaded answer={answer}>{() => queue && <Consumers queue={queue} />}</Loaded>
       <Charts kind="queues" name={name} />
@@ -104,63 +109,6 @@ function Trouble({ queue: { isUnattended, isSlow, isFull, dead, pause, consumers
       {isFull && <Badge tone="critical">Full</Badge>} {hung > 0 && <Badge tone="warning">{count(hung, 'hung consumer')}</Badge>}{' '}
       {isSlow && <Badge tone="warning">Slow</Badge>} {dead > 0 && <Badge tone="warning">{count(dead, 'dead letter')}</Badge>}
     </>
-  );
-}
-
-/** Says why items are not being worked on, and what to do. */
-function Notices({ queue }: { queue: WorkQueueInfo }) {
-  const { name, pause, consumers, isUnattended, isFull, isSlow, dead, maxItems } = queue;
-  const state = useParameter('state');
-  const hung = consumers.filter(({ isHung }) => isHung);
-  return (
-    <>
-      {pause && (
-        <Notice tone={queue.isPausedForLong ? 'warning' : 'info'}>
-          <strong>Paused</strong> by <Author {...pause} />
-          <p>Running items finish, and new items wait until the queue is resumed.</p>
-        </Notice>
-      )}
-      {isUnattended && (
-        <Notice tone="critical">
-          <strong>No consumer is running.</strong> Start one. If the queue is no longer used, purge it.
-        </Notice>
-      )}
-      {isFull && (
-        <Notice tone="critical">
-          <strong>The queue is full, and refuses new items.</strong> Its limit of {number(maxItems ?? 0)} includes dead letters.
-        </Notice>
-      )}
-      {hung.length > 0 && (
-        <Notice tone="warning">
-          <strong>{hung.length === 1 ? 'A consumer seems' : `${number(hung.length)} consumers seem`} hung.</strong> Restart the process, and
-          its <a href={linkTo('queues', { name, state: 'running' })}>running items</a> are repeated.
-          <Named consumers={hung} />
-        </Notice>
-      )}
-      {isSlow && hung.length === 0 && (
-        <Notice tone="warning">
-          <strong>An item has waited for more than 5 minutes.</strong>{' '}
-          {consumers.every((one) => one.isFull) ? 'All consumers are full. ' : ''}Run more consumers, or raise their concurrency.
-        </Notice>
-      )}
-      {dead > 0 && state !== 'dead' && (
-        <Notice tone="warning">
-          <strong>{count(dead, 'item has', 'items have')} used up all attempts.</strong>{' '}
-          <a href={linkTo('queues', { name, state: 'dead' })}>See the errors</a>
-        </Notice>
-      )}
-    </>
-  );
-}
-
-function Named({ consumers }: { consumers: readonly QueueConsumerInfo[] }) {
-  return (
-    <ul>
-      {consumers.slice(0, namedMax).map(({ id, process }) => (
-        <li key={id}>{process ? processName(process) : `The consumer with the lease ${id}`}</li>
-      ))}
-      {consumers.length > namedMax && <li>{number(consumers.length - namedMax)} more, which the list of consumers marks</li>}
-    </ul>
   );
 }
 

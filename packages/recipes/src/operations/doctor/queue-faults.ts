@@ -1,7 +1,7 @@
 import { describeProcess } from '../../core/identity.ts';
 import type { QueueConsumerInfo } from '../queue/consumer-info.ts';
 import type { WorkQueueInfo } from '../queue/operations.ts';
-import { commandLine, counted, type Examination, type Fault, grouped } from './finding.ts';
+import { commandLine, counted, type Examination, type Fault, type Finding, findingsOf, grouped } from './finding.ts';
 
 /** Fields that all faults of a queue start from. */
 type About = Pick<Fault, 'subject' | 'evidence' | 'command'>;
@@ -13,6 +13,11 @@ export function examineQueues(queues: readonly WorkQueueInfo[]): Examination {
   const waiting = queues.reduce((sum, one) => sum + one.waiting, 0);
   const summary = queues.length === 0 ? 'none' : `${counted(queues.length, 'queue')}, ${grouped(waiting)} waiting`;
   return { faults: queues.flatMap(faultsOf), summary };
+}
+
+/** Returns the findings of one queue, which the doctor may have put into a group with those of others. */
+export function findingsOfQueue(queue: WorkQueueInfo): Finding[] {
+  return findingsOf('queues', faultsOf(queue));
 }
 
 function faultsOf(queue: WorkQueueInfo): Fault[] {
@@ -45,7 +50,7 @@ function consumerFaults({ name, oldestAt, isUnattended, isSlow, consumers }: Wor
       title: `An item of the queue ${name} has waited for more than 5 minutes`,
       evidence: [...about.evidence, `it has waited since ${oldestAt}`, ...consumers.filter((one) => one.isFull || one.isHung).map(loadOf)],
       cure: consumers.some(({ isHung }) => isHung)
-        ? 'A consumer seems hung: restart its process, and set timeLimitMs. If its items just take long, run more consumers.'
+        ? 'A consumer seems hung: restart its process, which repeats its items, and set timeLimitMs. If its items just take long, run more consumers.'
         : 'If the bodies hang, set timeLimitMs. Otherwise run more consumers, or raise their concurrency.',
     });
   }
@@ -80,11 +85,12 @@ function pauseFaults({ name, pause, isPausedForLong }: WorkQueueInfo, about: Abo
   ];
 }
 
-function itemFaults({ name, dead, isFull, pause, lastFailure }: WorkQueueInfo, about: About): Fault[] {
+function itemFaults({ name, dead, isFull, maxItems, pause, lastFailure }: WorkQueueInfo, about: About): Fault[] {
   const faults: Fault[] = [];
   if (isFull) {
     const cure = `It refuses new items. ${pause ? 'Resume it' : 'Run more consumers'}, retry or discard its dead letters, or raise maxItems.`;
-    faults.push({ ...about, code: 'queue-full', severity: 'critical', title: `The queue ${name} is full`, cure });
+    const evidence = [...about.evidence, `its limit of ${grouped(maxItems ?? 0)} includes dead letters`];
+    faults.push({ ...about, code: 'queue-full', severity: 'critical', title: `The queue ${name} is full`, evidence, cure });
   }
   if (dead > 0) {
     faults.push({
@@ -93,7 +99,7 @@ function itemFaults({ name, dead, isFull, pause, lastFailure }: WorkQueueInfo, a
       severity: 'warning',
       title: `The queue ${name} has ${counted(dead, 'dead letter')}`,
       evidence: lastFailure?.error ? [...about.evidence, failureOf(lastFailure)] : about.evidence,
-      cure: 'Remove the cause that their errors name, then retry or discard them.',
+      cure: 'Such items have used up all attempts. Remove the cause that their errors name, then retry or discard them.',
     });
   }
   return faults;
