@@ -154,8 +154,8 @@ function useResults(text: string, names: readonly NameInfo[]): readonly Result[]
   return [...screens, ...distinct, { href: linkTo('keys', { q: text }), name: `Search all keys for “${text}”`, kind: 'Keys' }];
 }
 
-function ownerOf({ owner, project, target }: NameInfo): string | undefined {
-  if (target === undefined) return owner ?? project;
+function ownerOf({ owner, aliases = [], project, target }: NameInfo): string {
+  if (target === undefined) return [owner ?? project, ...aliases].filter(Boolean).join(' · ');
   const { environment, service = 'all services', instance } = target;
   return [service, instance, environment !== 'default' && environment].filter(Boolean).join(' · ');
 }

@@ -98,6 +98,23 @@ test('finds a name of any recipe from the keyboard', async () => {
   expect(faults).toEqual([]);
 });
 
+test('finds a lock by its owner, and an instance by its address but not by its password', async () => {
+  await lock(client, 'invoices/7', { owner: 'import-run-9', ttlSeconds: 600 });
+  await using _instance = await register(client, 'ledger', { id: 'main', address: 'postgres://shop:hunter2@db-3/shop', drainMs: 0 });
+  // A new dashboard has read no names yet.
+  await using fresh = await serveDashboard(client);
+  await using tab = await openTab(browser, fresh.link);
+  const field = tab.page.getByRole('combobox', { name: 'Search all names' });
+  await tab.page.getByRole('button', { name: 'Search' }).click();
+  await field.fill('import-run');
+  await tab.page.getByRole('option', { name: 'invoices/7 import-run-9 Lock' }).waitFor();
+  await field.fill('hunter2');
+  await tab.page.getByText('0 matches.').waitFor();
+  await field.fill('db-3');
+  await tab.page.getByRole('option', { name: /^main ledger · postgres.*db-3\/shop Instance/ }).click();
+  await tab.page.getByRole('heading', { name: 'ledger', level: 1 }).waitFor();
+});
+
 test('has a menu button on a phone, and a search for those who may only read', async () => {
   await using readOnly = await serveDashboard(client, { readOnly: true, color: 'yellow' });
   await using phone = await openTab(browser, `${readOnly.link}#/keys`, 400);

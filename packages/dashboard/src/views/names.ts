@@ -35,7 +35,7 @@ const rowsMax = 20;
 export function namesView({ names, incomplete, isPending }: NameList & { readonly isPending: boolean }, window: Window): FoundNames {
   const search = `${window.search ?? ''}`;
   const text = search.trim().toLowerCase();
-  const wordsOf = ({ name, project, target }: NameInfo) => [name, project, target?.service, target?.instance];
+  const wordsOf = ({ name, aliases = [], project, target }: NameInfo) => [name, ...aliases, project, target?.service, target?.instance];
   const found = text === '' ? [] : selected(names, { search: text }, { wordsOf });
   const ranked = found.map((one) => {
     const name = one.name.toLowerCase();
@@ -43,5 +43,7 @@ export function namesView({ names, incomplete, isPending }: NameList & { readonl
     return { one, rank: fit * 100 + (one.owner === undefined ? recipeKinds.indexOf(one.kind) : recipeKinds.length) };
   });
   const rows = ranked.sort((one, other) => one.rank - other.rank).slice(0, rowsMax);
-  return { search, rows: rows.map(({ one }) => one), matching: found.length, incomplete, isPending };
+  // A row shows the alias that was searched for.
+  const aliasIn = ({ aliases = [] }: NameInfo) => aliases.filter((alias) => alias.toLowerCase().includes(text)).slice(0, 1);
+  return { search, rows: rows.map(({ one }) => ({ ...one, aliases: aliasIn(one) })), matching: found.length, incomplete, isPending };
 }

@@ -1,5 +1,5 @@
 import { ConclaveError, type Feed, isConclaveError, type Namespace } from '@conclave/sdk';
-import { onAbort, pause } from '@conclave/sdk/internal';
+import { onAbort, pause, withoutPasswords } from '@conclave/sdk/internal';
 import { toName } from '../../core/arguments.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import type { Change, ChangeKind, ChangeList } from '../../core/journal/history.ts';
@@ -13,6 +13,7 @@ import { sharedFeed } from '../core/shared-feed.ts';
 import type { Area } from '../doctor/finding.ts';
 import type { DoctorOperations } from '../doctor/operations.ts';
 import type { Survey } from '../doctor/survey.ts';
+import type { InstanceInfo } from '../services/service-list.ts';
 import type { AppDetails, AppList, HiddenPart } from './app.ts';
 import { type Application, compare } from './application.ts';
 import { Fleet } from './fleet.ts';
@@ -25,6 +26,7 @@ interface AppName {
   readonly kind: 'application' | 'host' | 'instance';
   readonly name: string;
   readonly owner?: string;
+  readonly aliases?: readonly string[];
 }
 
 const noun = 'an application';
@@ -163,7 +165,7 @@ export class AppOperations {
       return [
         { kind: 'application', name },
         ...processes.map(({ host }): AppName => ({ kind: 'host', name: host, owner: name })),
-        ...services.flatMap((service) => service.instances.map(({ id }): AppName => ({ kind: 'instance', name: id, owner: service.name }))),
+        ...services.flatMap((service) => service.instances.map((instance) => nameOfInstance(instance, service.name))),
       ];
     });
     return { ...headOf(survey), names };
@@ -184,6 +186,11 @@ export class AppOperations {
       }
     }
   }
+}
+
+/** Leaves a password out of the address, because a search for it would confirm a guess. */
+function nameOfInstance({ id, address }: InstanceInfo, owner: string): AppName {
+  return { kind: 'instance', name: id, owner, ...(address !== id && { aliases: [withoutPasswords(address)] }) };
 }
 
 function lackOfChanges(error: unknown): HiddenPart {

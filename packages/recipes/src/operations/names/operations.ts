@@ -130,7 +130,10 @@ class Reading {
     await this.#withinTime(kinds, async (request) => {
       const { locks, elections, ...listing } = await readQueues(client, request, (all) => ({ ...locksIn(all, 0), ...electionsIn(all) }));
       this.#note(kinds, listing);
-      for (const { name } of locks) this.#add({ kind: 'lock', name });
+      for (const { name, holder, waiters } of locks) {
+        const aliases = [holder, ...waiters].flatMap((one) => one?.owner ?? []);
+        this.#add({ kind: 'lock', name, ...(aliases.length > 0 && { aliases }) });
+      }
       for (const { name } of elections) this.#add({ kind: 'election', name });
     });
   }

@@ -45,6 +45,8 @@ export interface NameInfo {
   readonly name: string;
   /** Set for a host: an application that runs on it. Set for an instance: its service. */
   readonly owner?: string;
+  /** Further words for a search: the owners that hold or wait for a lock, or the address of an instance. Missing if there are none. */
+  readonly aliases?: readonly string[];
   /** Set for a flag. */
   readonly project?: string;
   /** Set for a setting: the layer that has it, or the service whose schema does. */
