@@ -90,3 +90,16 @@ test('follows a fault as it begins, offers no undo when read-only, and says that
   await page.getByText('The store shows nothing of this application.').waitFor();
   expect(tab.faults).toEqual([]);
 });
+
+test('links the page of a service to its applications, also to one that is named after another service', async () => {
+  const script = await start('main.js', 'web-2');
+  for (const service of ['orders', 'refunds']) await register(script, service, { address: 'web-2:80', drainMs: 0, ...lasting });
+  await register(await start('billing', 'web-3'), 'refunds', { address: 'web-3:80', drainMs: 0, ...lasting });
+  await using served = await serveDashboard(admin);
+  await using tab = await openTab(browser, `${served.link}#/services?name=refunds`);
+  const links = tab.page.getByRole('main').getByRole('link', { name: /^App / });
+  await links.first().waitFor();
+  expect(await links.allTextContents()).toEqual(['App billing', 'App orders']);
+  await links.last().click();
+  await tab.page.getByRole('table', { name: 'Processes' }).getByText('web-2').waitFor();
+});

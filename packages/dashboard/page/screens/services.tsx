@@ -3,7 +3,7 @@ import { useState } from 'preact/hooks';
 import type { ServiceRow, Tally } from '../../src/views/services.ts';
 import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { Charts } from '../charts.tsx';
-import { call, useFeed } from '../connection.ts';
+import { call, hasLoaded, useFeed } from '../connection.ts';
 import { Action, Dialog, Field } from '../dialog.tsx';
 import { isLoss, Losses, useDiagnosis } from '../findings.tsx';
 import { count, number, processName } from '../format.ts';
@@ -25,6 +25,7 @@ import {
 } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
+import { useValue } from '../state.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 
 const example = `import { discover, register } from '@conclave/recipes';
@@ -109,6 +110,7 @@ function One({ name }: { name: string }) {
   return (
     <>
       <Heading title={name} path={[['Services', linkTo('services')]]} badge={absence && <AbsenceBadge absence={absence} />}>
+        <Applications service={name} />
         {isGone ? (
           <Forget kind="service" absence={absence} losses={[[answer.value?.summary.unusedCount ?? 0, 'override']]} />
         ) : (
@@ -230,6 +232,16 @@ function One({ name }: { name: string }) {
       <Charts kind="services" name={name} />
     </>
   );
+}
+
+/** Links the applications of a service once the screen has loaded, because they take as many requests as the doctor. */
+function Applications({ service }: { service: string }) {
+  const apps = useFeed('apps', useValue(hasLoaded) ? {} : undefined, { search: `service=${service}` }).value?.rows ?? [];
+  return apps.map((app) => (
+    <a key={app.name} class="chip" href={linkTo('apps', { name: app.name })}>
+      <Muted>App</Muted> {app.name}
+    </a>
+  ));
 }
 
 function Available({ service: { available, instances, absence } }: { service: ServiceRow }) {

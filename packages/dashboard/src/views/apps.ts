@@ -43,7 +43,10 @@ export function appsView({ apps, hidden, isPending }: AppList, window: Window) {
   const hasTrouble = ({ trouble, losses }: AppSummary): boolean => trouble !== null || losses !== undefined;
   const rankOf = (app: AppSummary): number => order.indexOf(app.health) + (hasTrouble(app) ? 0 : order.length);
   const sorted = apps.toSorted((one, other) => rankOf(one) - rankOf(other));
-  const list = rowsOf(sorted, window, { wordsOf: ({ name }) => [name], hasTrouble });
+  // The page of a service asks for its applications, as `service=cart`.
+  const [, service] = /^service=(.*)$/s.exec(window.search ?? '') ?? [];
+  const among = sorted.filter(({ serviceNames }) => service === undefined || serviceNames.includes(service));
+  const list = rowsOf(among, service === undefined ? window : {}, { wordsOf: ({ name }) => [name], hasTrouble });
   return { ...mapRows(list, briefly), troubled: apps.filter(hasTrouble).length, hidden, isPending };
 }
 

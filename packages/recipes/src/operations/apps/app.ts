@@ -21,6 +21,8 @@ export interface AppSummary {
   readonly trouble: string | null;
   /** Up to 10 notices about processes that it has lost while others go on. They do not change `health`. Missing if there are none. */
   readonly losses?: readonly Notice[];
+  /** Names of its services, also of those without an instance. */
+  readonly serviceNames: readonly string[];
   /** Versions of its processes, the most frequent first. Processes without a version are left out. */
   readonly versions: readonly { readonly version: string; readonly processes: number }[];
   readonly counts: {

@@ -60,6 +60,7 @@ export class Application {
       health: findings[0]?.severity ?? this.#healthWithoutFindings(isExamined),
       trouble: findings[0]?.title ?? null,
       ...(this.losses.length > 0 && { losses: this.losses.toSorted((one, other) => rankOf(one) - rankOf(other)).slice(0, lossesMax) }),
+      serviceNames: [...this.services.keys()],
       versions: [...versions]
         .map(([version, processes]) => ({ version, processes }))
         .sort((one, other) => other.processes - one.processes || compare(one.version, other.version)),
