@@ -103,3 +103,19 @@ test('links the page of a service to its applications, also to one that is named
   await links.last().click();
   await tab.page.getByRole('table', { name: 'Processes' }).getByText('web-2').waitFor();
 });
+
+test('keeps the jobs, settings, queues and locks of a process when an application is filtered by its host or version', async () => {
+  const first = await start('mailer', 'mail-1', '2.0.0');
+  await schedule(first, 'digest', '0 3 * * *', () => undefined);
+  await config(first, 'smtp', { schema: z.looseObject({}), report: true });
+  await lock(first, 'outbox', lasting);
+  await (await queue(first, 'letters')).consume(lasting, () => undefined);
+  await (await queue(await start('mailer', 'mail-2', '2.1.0'), 'parcels')).consume(lasting, () => undefined);
+  await using served = await serveDashboard(admin);
+  for (const filter of ['mail-1', '2.0.0']) {
+    await using tab = await openTab(browser, `${served.link}#/apps?name=mailer&q=${filter}`);
+    const link = (name: string) => tab.page.getByRole('main').getByRole('link', { name, exact: true });
+    for (const name of ['digest', 'smtp', 'letters', 'outbox']) await link(name).waitFor();
+    expect(await link('parcels').count()).toBe(0);
+  }
+});

@@ -59,23 +59,28 @@ export function appView(details: AppDetails, window: Window) {
   const absenceOf = (kind: AppAbsence['kind'], name: string): AppAbsence | null => absences.get(`${kind} ${name}`) ?? null;
   const matching = <Item>(items: readonly Item[], wordsOf: (item: Item) => readonly (string | null)[]) =>
     selected(items, window, { wordsOf });
-  const placeOf = (process: { readonly host: string; readonly pid: number } | null): string =>
-    process ? `${process.host} ${process.pid}` : '';
+  const versions = new Map(processes.map(({ host, pid, version }) => [`${host} ${pid}`, version]));
+  const textOf = (process: { readonly host: string; readonly pid: number } | null): string =>
+    process ? `${process.host} ${process.pid} ${versions.get(`${process.host} ${process.pid}`) ?? ''}` : '';
+  // Jobs and settings belong to the whole application, so the words of any process find them.
+  const anyProcess = processes.map(textOf).join('\n');
   const instances = services.flatMap(({ name, instances: all }) =>
-    matching(all, (one) => [one.id, name, one.address, one.version, placeOf(one.process)]).map(
+    matching(all, (one) => [one.id, name, one.address, one.version, textOf(one.process)]).map(
       ({ id, address, state, zone, whyNoCalls }): InstanceRow => ({ service: name, id, address, state, zone, whyNoCalls }),
     ),
   );
   const troubled = new Set(findings.map(({ subject }) => subject));
   const isTroubled = ({ name }: { readonly name: string }): boolean => troubled.has(name);
-  const holdingRows = holdingRowsOf(matching(holdings, (one) => [one.name, one.kind, placeOf(one.process)]));
-  const jobRows = matching(jobs, ({ name }) => [name]).map((job) => ({ ...withoutAttempts(job), absence: absenceOf('job', job.name) }));
+  const holdingRows = holdingRowsOf(matching(holdings, (one) => [one.name, one.kind, textOf(one.process)]));
+  const foundJobs = matching(jobs, ({ name }) => [name, anyProcess]);
+  const jobRows = foundJobs.map((job) => ({ ...withoutAttempts(job), absence: absenceOf('job', job.name) }));
+  const queueRows = matching(queues, ({ name, consumers }) => [name, ...consumers.map(({ process }) => textOf(process))]);
   const absentGroups = matching(absent, ({ name }) => [name]).filter(({ kind }) => kind === 'shards');
   return {
     app: {
       ...briefly(summary),
       findings,
-      processes: rowsOf(processes, window, { wordsOf: (one) => [placeOf(one), one.version] }),
+      processes: rowsOf(processes, window, { wordsOf: (one) => [textOf(one)] }),
       emptyServices: excerptOf(
         services.flatMap(({ name, instances: all }) => (all.length === 0 ? { name, absence: absenceOf('service', name) } : [])),
       ),
@@ -84,17 +89,14 @@ export function appView(details: AppDetails, window: Window) {
       absentGroups: excerptOf(urgentFirst(absentGroups, isTroubled)),
       jobs: excerptOf(urgentFirst(jobRows, isTroubled)),
       queues: excerptOf(
-        urgentFirst(
-          matching(queues, ({ name }) => [name]),
-          isTroubled,
-        ).map(({ consumers, ...queue }) => ({
+        urgentFirst(queueRows, isTroubled).map(({ consumers, ...queue }) => ({
           ...queue,
           consumers: consumers.length,
           running: consumers.reduce((sum, { running }) => sum + running, 0),
           concurrency: consumers.reduce((sum, { concurrency }) => sum + concurrency, 0),
         })),
       ),
-      settings: excerptOf(matching(settings, ({ service, environment }) => [service, environment])),
+      settings: excerptOf(matching(settings, ({ service, environment }) => [service, environment, anyProcess])),
       history: historyView({ changes, hasMore: false, revision, isSynced, problems: [] }),
       unknownLeaders,
     },
