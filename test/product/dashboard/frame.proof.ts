@@ -163,6 +163,12 @@ test('shows a screen that nobody has opened before the store went down, and offe
   await show(late.page, 'locks');
   expect(await late.page.getByRole('button', { name: 'Release accounts/42' }).isDisabled()).toBe(true);
   expect(await violationsOf(late.page)).toEqual([]);
+
+  await late.page.setViewportSize({ width: 400, height: 400 });
+  await late.page.evaluate('scrollTo(0, document.body.scrollHeight)');
+  const bar = await late.page.locator('.side').boundingBox();
+  const banner = await late.page.locator('.warning-bar').boundingBox();
+  expect(banner?.y, 'the banner stays below the bar of a scrolled phone').toBeGreaterThanOrEqual(bar?.height ?? Number.NaN);
   await server.restart();
   await late.page.getByRole('button', { name: 'Release accounts/42', disabled: false }).waitFor();
   await late.page.getByText('The store does not answer.', { exact: true }).waitFor({ state: 'detached' });
