@@ -77,6 +77,20 @@ test('a secret is saved as empty only on purpose', async () => {
   await expect.poll(() => settings.value.login).toBe('');
 });
 
+test('marks a listed setting as secret, and keeps its value', async () => {
+  await ops.config.set('mailer', 'signing', 'hunter4');
+  await show(page, 'settings?service=mailer');
+  await button('Edit signing').click();
+  await dialog.getByLabel('Secret:').check();
+  await leaveBy('Save');
+  await see(page.getByRole('table', { name: 'Settings' }), 'secret');
+  await expect.poll(() => page.content(), { timeout: 60_000 }).not.toContain('hunter4');
+  expect((await ops.config.why('mailer', 'signing', { reveal: true })).value).toBe('hunter4');
+  await button('Edit signing').click();
+  expect(await dialog.getByLabel('Secret:').count()).toBe(0);
+  await leaveBy('Cancel');
+});
+
 test('a refusal names the pattern', async () => {
   await add('zone', 'north');
   await see(dialog, 'does not match the pattern /^z\\d$/');

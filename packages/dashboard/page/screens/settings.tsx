@@ -620,7 +620,8 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   const own = setting?.origins.filter((one) => one.layer === layer) ?? [];
   const old = own.length === 1 && own[0]?.hidden === null ? own[0].value : undefined;
   const value = meaningOf(text);
-  const isChanged = path !== '' && (initial !== null || input !== '' || isEmpty) && JSON.stringify(value) !== JSON.stringify(old);
+  const hasValue = initial !== null || input !== '' || isEmpty;
+  const isChanged = path !== '' && hasValue && (secret || JSON.stringify(value) !== JSON.stringify(old));
   const fault = isChanged ? faultOf(field, input) : undefined;
   const check = useCheck(isChanged && fault === undefined ? { target, path, text, secret } : undefined, verdictOn);
   // The field stays masked while the next check is under way.
@@ -670,10 +671,10 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
       {choices.length > 1 && (
         <Choice label="Applies to" value={layer} options={choices.toReversed()} onChange={(one) => setLayer(one as StoredLayer)} />
       )}
-      {!setting && (
+      {setting?.hidden !== 'secret' && (
         <label class="toggle">
           <input type="checkbox" checked={secret} onChange={() => setSecret(!secret)} />
-          Secret: hide the value here and keep it out of the journal
+          Secret: hide it here and keep it out of the journal
         </label>
       )}
       {isChanged && !fault && showsDiff && (
