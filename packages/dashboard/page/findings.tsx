@@ -121,7 +121,8 @@ function forThisStore(line: string, user: typeof session.value): string {
   return line.replace(/'[^']*'|(?<=^|&& )conclave(?= )/g, (match) => (match === 'conclave' ? match + options : match));
 }
 
-function linkOf({ area, code, subject }: Notice): string {
+function linkOf({ area, code, subject, key, count: faults }: Notice): string {
+  if (key !== undefined && faults === 1) return linkTo('keys', { key });
   if (subject === null || area === 'cluster') return linkTo(area);
   return linkTo(
     area,

@@ -5,6 +5,7 @@ import type { ComponentChildren } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { type Answer, clock, now, session, useIsAway } from './connection.ts';
 import { duration, fullTime, number, sentence, visible } from './format.ts';
+import { linkTo } from './place.ts';
 import { useValue } from './state.ts';
 
 export type Tone = 'good' | 'warning' | 'critical' | 'info' | 'plain';
@@ -275,7 +276,10 @@ function Problems({ problems }: Pick<Listing, 'problems'>) {
         <ul>
           {problems.map(({ code, key, message }) => (
             <li key={key + message}>
-              {code !== 'permission-denied' && key && <code>{key}</code>} {sentence(message)}
+              {code !== 'permission-denied' && key && (
+                <code>{code === 'timed-out' ? key : <a href={linkTo('keys', { key })}>{key}</a>}</code>
+              )}{' '}
+              {sentence(message)}
             </li>
           ))}
         </ul>

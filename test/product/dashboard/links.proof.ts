@@ -80,3 +80,21 @@ test('removes the only rule of a flag', async () => {
   expect(flag?.definition).not.toHaveProperty('targeting');
   expect(flag?.evaluation?.value).toBe(false);
 });
+
+test('links a key that is not valid from its list and from its finding', async () => {
+  const key = 'conclave/schedule/runs/nightly';
+  await client.put(key, 'broken');
+  await using served = await serveDashboard(client);
+  for (const [screen, name] of [
+    ['jobs', key],
+    ['overview', `The key ${key} is not valid`],
+  ] as const) {
+    await using tab = await openTab(browser, `${served.link}#/${screen}`);
+    await tab.page.getByRole('link', { name, exact: true }).click();
+    await tab.page
+      .getByRole('button', { name: /^Delete/ })
+      .first()
+      .waitFor();
+    expect(new URL(tab.page.url()).hash).toBe(`#/keys?key=${encodeURIComponent(key)}`);
+  }
+});

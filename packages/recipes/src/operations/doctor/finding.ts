@@ -28,6 +28,8 @@ export interface Finding {
   readonly area: Area;
   /** Name of the lock, job, service or other entry, or of the project or member. Null for the whole cluster, and for a group. */
   readonly subject: string | null;
+  /** Set for `invalid-key`: the key to correct. In a group, it is the first one. */
+  readonly key?: string;
   readonly title: string;
   readonly evidence: readonly string[];
   readonly cure: string;
@@ -162,6 +164,7 @@ export function withProblems(
         code: 'invalid-key',
         severity: 'warning',
         subject: null,
+        key,
         title: `The key ${key} is not valid`,
         evidence: [message],
         cure: 'Correct the key, or delete it.',
