@@ -120,7 +120,10 @@ export const feeds = {
   ),
   queue: live(
     ({ ops }, { name }: Named) => ops.queues.watchOne(`${name}`),
-    ({ queue, revision }) => ({ queue, findings: queue === null ? [] : findingsOfQueue(queue), seenAt: revision }),
+    ({ queue, revision }, window) => {
+      const hungFirst = queue?.consumers.toSorted((one, other) => Number(other.isHung) - Number(one.isHung)) ?? [];
+      return { queue, consumers: rowsOf(hungFirst, window, {}), findings: queue === null ? [] : findingsOfQueue(queue), seenAt: revision };
+    },
   ),
   queueItems: live(
     ({ ops }, { name, state, id, after }: Named & Pick<QueueItemFilter, 'state' | 'id' | 'after'>) =>

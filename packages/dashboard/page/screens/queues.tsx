@@ -1,6 +1,6 @@
 import type { QueueConsumerInfo, QueuePause, WorkQueueInfo } from '@conclave/recipes/operations';
 import { Charts } from '../charts.tsx';
-import { call, useFeed } from '../connection.ts';
+import { call, useFeed, type View } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
 import { Findings } from '../findings.tsx';
 import { count, elapsed, number } from '../format.ts';
@@ -13,8 +13,6 @@ import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 const example = `import { queue } from '@conclave/recipes/kit';
 const mails = await queue(client, 'mails');
 await mails.add({ to: 'ada@example.com' });`;
-
-const consumerRows = 50;
 
 export const queuesScreen: Screen = {
   title: 'Queues',
@@ -78,7 +76,7 @@ function All() {
 
 /** Shows the items without waiting for the counts, for which the store visits the whole queue. */
 function One({ name }: { name: string }) {
-  const answer = useFeed('queue', { name });
+  const answer = useFeed('queue', { name }, { offset: useWindow().offset });
   const queue = answer.value?.queue && { ...answer.value.queue, seenAt: answer.value.seenAt };
   return (
     <>
@@ -95,7 +93,7 @@ function One({ name }: { name: string }) {
       )}
       <Findings findings={answer.value?.findings ?? []} />
       {queue !== null && <QueueItems name={name} queue={queue} />}
-      <Loaded answer={answer}>{() => queue && <Consumers queue={queue} />}</Loaded>
+      <Loaded answer={answer}>{({ consumers }) => queue && <Consumers list={consumers} isPaused={queue.pause !== null} />}</Loaded>
       <Charts kind="queues" name={name} />
     </>
   );
@@ -112,10 +110,7 @@ function Trouble({ queue: { isUnattended, isSlow, isFull, dead, pause, consumers
   );
 }
 
-function Consumers({ queue: { consumers, pause } }: { queue: WorkQueueInfo }) {
-  const rank = ({ isHung }: QueueConsumerInfo): number => (isHung ? 0 : 1);
-  const sorted = consumers.toSorted((one, other) => rank(one) - rank(other));
-  const list = rowsOf(sorted, useWindow().offset ?? 0);
+function Consumers({ list, isPaused }: { list: View<'queue'>['consumers']; isPaused: boolean }) {
   return (
     <Card title="Consumers">
       <Table
@@ -125,7 +120,7 @@ function Consumers({ queue: { consumers, pause } }: { queue: WorkQueueInfo }) {
         empty="No process consumes this queue."
         columns={[
           { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
-          { title: 'State', cell: (consumer) => <ConsumerState consumer={consumer} isPaused={Boolean(pause)} /> },
+          { title: 'State', cell: (consumer) => <ConsumerState consumer={consumer} isPaused={isPaused} /> },
           { title: 'Running', cell: (consumer) => <Load consumer={consumer} /> },
           {
             title: 'Longest run',
@@ -142,12 +137,6 @@ function Consumers({ queue: { consumers, pause } }: { queue: WorkQueueInfo }) {
       <Pager list={list} />
     </Card>
   );
-}
-
-/** Returns a page of the consumers, all of which come with the queue. */
-function rowsOf(all: readonly QueueConsumerInfo[], from: number) {
-  const offset = from > 0 && from < all.length ? from : 0;
-  return { rows: all.slice(offset, offset + consumerRows), offset, size: consumerRows, matching: all.length, total: all.length };
 }
 
 function ConsumerState({ consumer, isPaused }: { consumer: QueueConsumerInfo; isPaused: boolean }) {

@@ -136,7 +136,7 @@ export class JobStore {
 
   /** Stores the definition if it differs, and a new record if there is no valid one. Resolves with a revision at which both exist. */
   async register(job: Reading, since: number, options: RequestOptions): Promise<bigint> {
-    const { client, keys } = this.#init;
+    const { keys } = this.#init;
     const writes = this.#definitionWrites(job);
     if (job.record === undefined) {
       const forget = this.limitedBy === undefined ? [del(prefix(keys.scheduled))] : [];
@@ -146,12 +146,7 @@ export class JobStore {
           .then(put(keys.record, writeRecord({ ...emptyRecord(since), hasMark: this.#init.hasMark() })), ...forget),
       );
     }
-    if (writes.length === 0) return job.revision;
-    const { revision } = await client.background
-      .txn()
-      .then(...writes)
-      .commit(options);
-    return revision;
+    return (await this.#commit(writes, options)) ?? job.revision;
   }
 
   /**
@@ -265,11 +260,13 @@ export class JobStore {
   }
 
   /** Stores the definition of this process again, unless its key has changed since the reading. Returns the revision of a write. */
-  async restoreDefinition(job: StoredJob, options: RequestOptions): Promise<bigint | undefined> {
-    const { client } = this.#init;
-    const writes = this.#definitionWrites(job);
+  restoreDefinition(job: StoredJob, options: RequestOptions): Promise<bigint | undefined> {
+    return this.#commit(this.#definitionWrites(job), options);
+  }
+
+  async #commit(writes: readonly Operation[], options: RequestOptions): Promise<bigint | undefined> {
     if (writes.length === 0) return undefined;
-    const { revision } = await client.background
+    const { revision } = await this.#init.client.background
       .txn()
       .then(...writes)
       .commit(options);

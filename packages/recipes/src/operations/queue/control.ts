@@ -28,7 +28,7 @@ import {
   tailKey,
   valueKey,
 } from '../../queue/layout.ts';
-import { keyAt, type QueueItemInfo } from './item-page.ts';
+import { keyAt, type QueueItemInfo, readAll } from './item-page.ts';
 
 export interface QueuePause {
   readonly at: string | null;
@@ -138,11 +138,7 @@ export async function setPaused(
 
 /** Keeps a misspelt name from pausing nothing in silence. */
 async function assertExists(client: Namespace, name: string, request: RequestOptions): Promise<void> {
-  const { responses } = await client
-    .namespace(rootOf(name))
-    .txn()
-    .then(count(keys.added), count(prefix(keys.consumers)))
-    .commit(request);
+  const { responses } = await readAll(client.namespace(rootOf(name)), [count(keys.added), count(prefix(keys.consumers))], request);
   if (responses.every((one) => one.count === 0))
     throw unknownNameError(`the queue "${name}" has never had an item, and has no consumer: check its name`);
 }
