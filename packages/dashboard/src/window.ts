@@ -1,4 +1,4 @@
-import type { ProcessInfo } from '@conclave/recipes/operations';
+import { type ProcessInfo, withoutSecrets } from '@conclave/recipes/operations';
 
 /** Part of a list that a page shows. Only that part is sent, however long the list is. */
 export interface Window {
@@ -36,11 +36,17 @@ export interface Items<Item> {
 export function selected<Item>(items: readonly Item[], window: Window, { wordsOf = () => [], hasTrouble }: Items<Item>): readonly Item[] {
   const { search = '', name, isTroubled } = window;
   const wanted = `${search}`.toLowerCase().split(/\s+/).filter(Boolean);
+  const hasAll = (words: readonly unknown[]): boolean => {
+    const text = words.join('\n').toLowerCase();
+    return wanted.every((word) => text.includes(word));
+  };
   return items.filter((item) => {
     if (isTroubled && hasTrouble?.(item) === false) return false;
     if (name !== undefined) return wordsOf(item)[0] === name;
-    const text = wanted.length === 0 ? '' : wordsOf(item).join('\n').toLowerCase();
-    return wanted.every((word) => text.includes(word));
+    if (wanted.length === 0) return true;
+    const [first, ...others] = wordsOf(item);
+    // A match within a secret would confirm a guess. Masking takes longer than searching, so only matches are masked.
+    return hasAll([first, ...others]) && hasAll(Object.values(withoutSecrets({ name: first, others })).flat());
   });
 }
 
