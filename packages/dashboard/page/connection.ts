@@ -29,6 +29,8 @@ export const outage = new State<{ readonly message: string; readonly since: numb
 export const isStale = new State(false);
 /** Whether the cluster is known not to serve. */
 const isStoreDown = new State(false);
+/** Time at which the store was last seen to go back in time. */
+export const setbackAt = new State<number | undefined>(undefined);
 /** Time until which the oldest part of the screen was current. Undefined while no part is old. */
 export const knownAt = new State<number | undefined>(undefined);
 /** Set once the first screen has all its answers. Feeds that it can do without wait for this, so that they do not slow it down. */
@@ -250,8 +252,11 @@ function receive(message: Message, followed: readonly Subscription[]): void {
     answer?.set(
       'error' in message ? { ...answer.value, error: message.error } : { value: message.value as never, knownAt: message.knownAt },
     );
-    if (followed[message.feed]?.request.name === 'cluster' && 'value' in message)
-      isStoreDown.set((message.value as View<'cluster'>).outage !== null);
+    if (followed[message.feed]?.request.name === 'cluster' && 'value' in message) {
+      const cluster = message.value as View<'cluster'>;
+      isStoreDown.set(cluster.outage !== null);
+      if (cluster.setback !== null) setbackAt.set(cluster.setback.at);
+    }
     noteAge();
   }
   [failures, heardAt] = [0, now()];

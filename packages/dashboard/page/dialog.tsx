@@ -3,7 +3,7 @@
 import type { ComponentChildren, TargetedFocusEvent, TargetedKeyboardEvent, TargetedMouseEvent, VNode } from 'preact';
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { StoredChange } from '../src/calls.ts';
-import { call, session, useIsAway } from './connection.ts';
+import { call, session, setbackAt, useIsAway } from './connection.ts';
 import { sentence } from './format.ts';
 import { Notice } from './parts.tsx';
 import { State, useValue } from './state.ts';
@@ -26,6 +26,11 @@ addEventListener('hashchange', () => {
   shownDialog.set(undefined);
   // Hides the toast, because on another screen its Undo button would seem to undo something else.
   if (toast.value?.undo || (!toast.value?.isError && !toast.value?.isPending)) toast.set(undefined);
+});
+// Revisions and tokens repeat after a setback, so those of a dialog could match something that the person has never seen.
+setbackAt.subscribe(() => {
+  if (shownDialog.value !== undefined) say({ text: 'The dialog was closed, because the store went back in time.', isError: true });
+  shownDialog.set(undefined);
 });
 
 /**

@@ -1,5 +1,6 @@
 // Releases locks and permits, and deposes leaders, in the browser.
 import { once } from 'node:events';
+import { rmSync } from 'node:fs';
 import { campaign, lock } from '@conclave/recipes';
 import { readLock, semaphore } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
@@ -23,7 +24,7 @@ async function start() {
   const open = (name: string | RegExp) => page.getByRole('button', { name }).click();
   const submit = () => dialog.locator('[type=submit]').click();
   const confirm = () => submit().then(() => dialog.waitFor({ state: 'detached' }));
-  return { client, ops: operations(client), join, page, dialog, open, submit, confirm };
+  return { server, client, ops: operations(client), join, page, dialog, open, submit, confirm };
 }
 
 test('finds, draws and releases each reader of a lock', async () => {
@@ -132,4 +133,24 @@ test('keeps a limit, a counter and a latch that have changed since their dialog 
   await recreate();
   await refused('barriers?name=import', 'Count down eu', recreate);
   await refused('barriers', 'Remove import', recreate);
+});
+
+test('keeps a dialog open through a restart of the store, and ends it when the store comes back empty', async () => {
+  const it = await start();
+  for (const value of 'abc') await it.client.put('data', value);
+  await lock(it.client, 'cart', { owner: 'checkout-7', ttlSeconds: 600 });
+  await show(it.page, 'locks');
+  await it.open('Release cart');
+  const away = it.dialog.getByText('No connection to the store');
+  await it.server.stop();
+  await away.waitFor();
+  await it.server.restart();
+  await away.waitFor({ state: 'detached' });
+  expect(await it.dialog.isVisible()).toBe(true);
+
+  await it.server.stop();
+  rmSync(it.server.dataDir, { recursive: true });
+  await it.server.restart();
+  await it.page.getByText('The dialog was closed, because the store went back in time.').waitFor();
+  expect(await it.dialog.count()).toBe(0);
 });
