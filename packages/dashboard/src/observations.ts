@@ -1,10 +1,12 @@
-import { type ClusterStatus, type ElectionList, withoutSecrets } from '@conclave/recipes/operations';
+import { type ClusterStatus, type Contender, type ElectionList, withoutSecrets } from '@conclave/recipes/operations';
 import type { Client } from '@conclave/sdk';
 
 /** Time in which a leader was seen to lead, in milliseconds since 1970. */
 export interface Term {
   readonly token: string;
   readonly value: string;
+  /** Null until the leader has recorded it, which may be a moment after its election. */
+  process: Contender['process'];
   readonly from: number;
   /** Null while it leads. */
   to: number | null;
@@ -49,13 +51,15 @@ export class Observations {
     }
     for (const [name, { kind, leader }] of leaders) {
       const terms = this.#terms.get(name) ?? [];
-      if (leader === null || terms.at(-1)?.to === null) continue;
       const last = terms.at(-1);
+      if (last?.to === null) last.process ??= leader?.process ?? null;
+      if (leader === null || last?.to === null) continue;
       const changes = last === undefined ? 0 : last.changes + Number(last.token !== leader.token);
       const term = {
         token: leader.token,
         // A secret that is cut short would no longer be recognised.
         value: withoutSecrets(leader).value.slice(0, 200),
+        process: leader.process,
         from: now,
         to: null,
         isStartKnown: this.#isWatchingLeaders,

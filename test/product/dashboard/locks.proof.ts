@@ -1,7 +1,7 @@
 // Releases locks and permits, and deposes leaders, in the browser.
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
-import { campaign, lock } from '@conclave/recipes';
+import { campaign, lead, lock } from '@conclave/recipes';
 import { readLock, semaphore } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
@@ -153,4 +153,19 @@ test('keeps a dialog open through a restart of the store, and ends it when the s
   await it.server.restart();
   await it.page.getByText('The dialog was closed, because the store went back in time.').waitFor();
   expect(await it.dialog.count()).toBe(0);
+});
+
+test('shows a leader without a value only as a leader, with its process, and a lock of Go as either', async () => {
+  const it = await start();
+  const { page } = it;
+  void lead(await it.join('postman'), 'mailer', ({ signal }) => once(signal, 'abort'));
+  const lease = await it.client.lease.grant({ ttlSeconds: 60 });
+  await it.client.put(`from-go/${lease.id.toString(16)}`, '', { lease });
+  await show(page, 'leaders?name=mailer');
+  await page.getByRole('table', { name: 'Leaders seen' }).getByText('postman').waitFor();
+  await show(page, 'locks');
+  await page.getByRole('row', { name: /from-go lock or election/ }).waitFor();
+  expect(await page.getByRole('link', { name: 'mailer' }).count()).toBe(0);
+  expect((await it.ops.locks.list({ name: 'mailer' })).locks).toEqual([]);
+  expect((await it.ops.leaders.list({ name: 'mailer' })).elections).toMatchObject([{ kind: 'election' }]);
 });

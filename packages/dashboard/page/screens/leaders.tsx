@@ -53,10 +53,10 @@ function All() {
                     {
                       title: 'Election',
                       kind: 'name',
-                      cell: ({ name, kind, blockedBy, leader, absence }) => (
+                      cell: ({ name, kind, blockedBy, absence }) => (
                         <>
                           <a href={linkTo('leaders', { name })}>{name}</a> {blockedBy && <Badge tone="critical">blocked</Badge>}{' '}
-                          {kind === 'unknown' && !leader?.process && <Badge>lock or election</Badge>}
+                          {kind === 'unknown' && <Badge>lock or election</Badge>}
                           {absence && <Badge tone="critical">unhealthy or died</Badge>}
                         </>
                       ),
@@ -137,7 +137,7 @@ function One({ name }: { name: string }) {
                   idOf={({ from, token }) => `${from} ${token}`}
                   empty="No leader was seen."
                   columns={[
-                    { title: 'Leader', kind: 'name', cell: ({ value, token }) => value || `token ${token}` },
+                    { title: 'Leader', kind: 'name', cell: labelOf },
                     { title: 'From', cell: ({ from, isStartKnown }) => `${isStartKnown ? '' : 'before '}${clockTime(from)}` },
                     { title: 'Duration', cell: (term) => <Length term={term} /> },
                   ]}
@@ -149,6 +149,10 @@ function One({ name }: { name: string }) {
       </Loaded>
     </>
   );
+}
+
+function labelOf({ value, process, token }: Term): string {
+  return value || (process === null ? `token ${token}` : processName(process));
 }
 
 function Length({ term: { from, to, isStartKnown, isEndKnown } }: { term: Term }) {
@@ -164,16 +168,16 @@ function Terms({ elections }: { elections: readonly ElectionRow[] }) {
   if (elections.length === 0) return null;
   const first = Math.min(now(), ...elections.map(({ terms }) => terms[0]?.from ?? now()));
   const lanes = elections.map(({ name, terms }) => {
-    const values = [...new Set(terms.map(({ value, token }) => value || token))];
+    const values = [...new Set(terms.map(labelOf))];
     return {
       name,
       href: linkTo('leaders', { name }),
-      spans: terms.map(({ from, to, value, token }) => ({
-        from,
-        to,
-        tone: `hue-${values.indexOf(value || token) % 4}`,
-        label: value,
-        title: `${value || `token ${token}`} from ${clockTime(from)}${to === null ? '' : ` to ${clockTime(to)}`}`,
+      spans: terms.map((term) => ({
+        from: term.from,
+        to: term.to,
+        tone: `hue-${values.indexOf(labelOf(term)) % 4}`,
+        label: labelOf(term),
+        title: `${labelOf(term)} from ${clockTime(term.from)}${term.to === null ? '' : ` to ${clockTime(term.to)}`}`,
       })),
     };
   });

@@ -102,7 +102,7 @@ export function leaderView(
   // An election without candidates has no keys, but its timeline shows that it has ended.
   const names = new Set(elections.map(({ name }) => name));
   const absences = new Map(absent.map((absence) => [absence.name, absence]));
-  const observed = [...terms].flatMap(([name, seen]) => (seen.at(-1)?.value === '' ? [] : name));
+  const observed = [...terms].flatMap(([name, seen]) => (seen.at(-1)?.value === '' && seen.at(-1)?.process === null ? [] : name));
   const ended = [...new Set([...absences.keys(), ...observed])].flatMap((name): ElectionInfo[] =>
     names.has(name) ? [] : [{ name, kind: 'election', leader: null, candidates: [], blockedBy: null }],
   );

@@ -6,7 +6,7 @@ import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
 import { parseRecord } from '../core/listings/listing.ts';
 import { presenceKeysOf, presenceRootOf } from '../core/presence/presence.ts';
-import type { Contender } from '../waitlist/queues.ts';
+import type { Contender, Queue } from '../waitlist/queues.ts';
 
 /** Tag in the presence marks of `lead`. It can be a constant, because a lease has at most one key in an election. */
 export const leadTag = 'lead';
@@ -45,4 +45,9 @@ export function processOfCandidate(
 ): ProcessInfo | null | undefined {
   const kv = records.get(candidateKey(name, token)) ?? records.get(`${presenceKeysOf('election', name).starts}${lease}-${leadTag}`);
   return kv && parseRecord(kv, [], processIn);
+}
+
+/** Returns whether a record shows that a queue is an election. Without values, its own keys look like those of a lock of Go. */
+export function hasNamedCandidate(records: ReadonlyMap<string, KeyValue>, { name, contenders }: Queue): boolean {
+  return records.size > 0 && contenders.some((one) => processOfCandidate(records, name, one) !== undefined);
 }

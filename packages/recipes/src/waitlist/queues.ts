@@ -82,8 +82,8 @@ export interface HolderRemoved extends Changed {
   readonly attachedKeyCount: number;
 }
 
-/** `withRecords` adds the records of the selected elections. `times` selects the locks of owners whose end is read. */
-type Query = NameFilter & { readonly withRecords?: boolean; readonly times?: 'all' | 'contended' };
+/** `times` selects the locks of owners whose end is read. */
+type Query = NameFilter & { readonly times?: 'all' | 'contended' };
 
 /** Keys that elections keep beside their queues, and the missing permissions for them. */
 export interface ElectionRecords {
@@ -120,6 +120,11 @@ export function holdersIn({ contenders, blockedBy }: Queue): readonly Contender[
   if (blockedBy !== null) return [];
   const writerAt = contenders.findIndex(({ isReader }) => isReader !== true);
   return contenders.slice(0, writerAt < 0 ? undefined : Math.max(1, writerAt));
+}
+
+/** Returns whether the key of a contender says that it belongs to a lock. */
+export function isOfLock({ process, isReader, owner }: Contender): boolean {
+  return process !== null || isReader === true || owner !== undefined;
 }
 
 /** Converts the queues to an answer. */
@@ -330,7 +335,7 @@ class Queues {
     const selection = selectionOf(filter);
     // The names of locks and elections are not escaped in their queues.
     this.#prefixes = selection.name === undefined ? selection.prefixes : [`${selection.name}/`];
-    this.#recordPrefixes = filter.withRecords === true ? selection.below(recordsRoot) : [];
+    this.#recordPrefixes = selection.below(recordsRoot);
     this.#name = filter.name === undefined ? undefined : String(filter.name);
     this.#options = options;
     this.#times = new OwnerTimes(client.runtime);

@@ -80,7 +80,7 @@ export class DoctorOperations {
   constructor(client: Namespace, { cluster, services, flags, queues: workQueues }: Examined) {
     const queuesIn = (queues: readonly Queue[], records: ElectionRecords) => {
       const now = client.runtime.wall();
-      const list = locksIn(queues, now);
+      const list = locksIn(queues, records.kvs, now);
       return { ...list, ...recordedElectionsIn(queues, records), slow: slowLocks(list.locks, now) };
     };
     const completed = (area: 'leaders' | 'jobs' | 'services', list: Listing & Absences, examination: Examination): Examination =>
@@ -98,8 +98,8 @@ export class DoctorOperations {
       this.#cluster,
       rechecked(client, {
         areas: ['locks', 'leaders'],
-        read: (options) => readQueues(client, { ...options, withRecords: true, times: 'contended' }, queuesIn),
-        watch: () => followQueues(client, { withRecords: true, times: 'contended' }, queuesIn),
+        read: (options) => readQueues(client, { ...options, times: 'contended' }, queuesIn),
+        watch: () => followQueues(client, { times: 'contended' }, queuesIn),
         examine: (all) => [
           withProblems(examineLocks(all), all.problems),
           completed('leaders', all, withAbsentLeaders(all, examineLeaders(all))),

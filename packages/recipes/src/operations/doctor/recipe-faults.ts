@@ -60,8 +60,7 @@ export function examineLeaders(queues: Queues): Examination {
   const faults = elections.flatMap(({ name, candidates: waiters, blockedBy }) =>
     blockedBy === null ? [] : [blockedFault({ noun: 'election', name, waiters, blockedBy }, holders)],
   );
-  const { length } = queues.elections.filter(({ kind, leader }) => kind === 'election' || leader?.process);
-  return { faults, summary: length === 0 ? 'none' : counted(length, 'election') };
+  return { faults, summary: elections.length === 0 ? 'none' : counted(elections.length, 'election') };
 }
 
 /** Returns the names of the queues by the keys of their contenders. */

@@ -4,12 +4,14 @@ import type { Listing } from '../../core/listings/listing.ts';
 import { filterRules, type NameFilter } from '../../core/listings/name-filter.ts';
 import { type Changed, OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
-import { markOf, processOfCandidate } from '../../election/candidate-keys.ts';
+import { hasNamedCandidate, markOf, processOfCandidate } from '../../election/candidate-keys.ts';
 import {
   type Contender,
   type ElectionRecords,
   followQueues,
   type HolderRemoved,
+  holdersIn,
+  isOfLock,
   type Queue,
   type RemoveOptions,
   readQueues,
@@ -21,7 +23,7 @@ import { type Absences, absencesIn, type ForgetOptions, forget, forgetTable } fr
 /** Election with at least one candidate. */
 export interface ElectionInfo {
   readonly name: string;
-  /** `unknown` if no candidate has a value. It may then be a lock of Go. */
+  /** `unknown` if no candidate has a value or has recorded its process. It may then be a lock of Go. */
   readonly kind: 'election' | 'unknown';
   /** Null while the election is blocked. A new leader has a higher token. */
   readonly leader: Contender | null;
@@ -69,12 +71,12 @@ export class LeaderOperations {
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
   async list(options: NameFilter & CallOptions = {}): Promise<ElectionList> {
-    return await readQueues(this.#operator.client, { ...listTable.check(options), withRecords: true }, recordedElectionsIn);
+    return await readQueues(this.#operator.client, listTable.check(options), recordedElectionsIn);
   }
 
   /** Emits the result of `list`, and again after each change. Without `name` or `prefix`, it receives every write of the store. */
   watch(options: NameFilter = {}): Feed<ElectionList> {
-    return followQueues(this.#operator.client, { ...watchTable.check(options), withRecords: true }, recordedElectionsIn);
+    return followQueues(this.#operator.client, watchTable.check(options), recordedElectionsIn);
   }
 
   /**
@@ -106,16 +108,8 @@ export class LeaderOperations {
 
 /** Returns the elections with the processes of their candidates, and those that should have a candidate. */
 export function recordedElectionsIn(queues: readonly Queue[], { kvs, problems }: ElectionRecords): Omit<ElectionList, keyof Listing> {
-  const named = new Set<string>();
-  const elections = electionsIn(queues).elections.map((election): ElectionInfo => {
-    const { name, leader, candidates } = election;
-    const withProcess = (one: Contender): Contender => {
-      const process = processOfCandidate(kvs, name, one);
-      if (process !== undefined) named.add(name);
-      return { ...one, process: process ?? null };
-    };
-    return { ...election, leader: leader && withProcess(leader), candidates: candidates.map(withProcess) };
-  });
+  const elections = electionsIn(queues, kvs);
+  const named = new Set(queues.filter((queue) => hasNamedCandidate(kvs, queue)).map(({ name }) => name));
   const listed = elections.map(({ name, kind }) => ({ name, hasProcess: () => true, isMortal: kind === 'election' && !named.has(name) }));
   // The lease of a session keeps the mark of a process that no longer campaigns.
   const marks = new Set(queues.flatMap(({ name, contenders }) => contenders.map(({ lease }) => markOf(name, lease))));
@@ -123,18 +117,14 @@ export function recordedElectionsIn(queues: readonly Queue[], { kvs, problems }:
   return { elections, ...absencesIn(current, listed, [...problems]) };
 }
 
-export function electionsIn(queues: readonly Queue[]): Pick<ElectionList, 'elections'> {
-  const elections = queues
-    .filter(({ contenders }) => contenders.every(({ process, isReader, owner }) => process === null && !isReader && owner === undefined))
-    .map(({ name, contenders, blockedBy }): ElectionInfo => {
-      const kind = contenders.some(({ value }) => value !== '') ? 'election' : 'unknown';
-      return {
-        name,
-        kind,
-        leader: blockedBy === null ? contenders[0] : null,
-        candidates: contenders.slice(blockedBy === null ? 1 : 0),
-        blockedBy,
-      };
+export function electionsIn(queues: readonly Queue[], records: ElectionRecords['kvs']): ElectionInfo[] {
+  return queues
+    .filter(({ contenders }) => !contenders.some(isOfLock))
+    .map((queue): ElectionInfo => {
+      const { name, contenders, blockedBy } = queue;
+      const kind = contenders.some(({ value }) => value !== '') || hasNamedCandidate(records, queue) ? 'election' : 'unknown';
+      const all = contenders.map((one) => ({ ...one, process: processOfCandidate(records, name, one) ?? null }));
+      const candidates = all.splice(holdersIn(queue).length);
+      return { name, kind, leader: all[0] ?? null, candidates, blockedBy };
     });
-  return { elections };
 }

@@ -4,13 +4,16 @@ import type { Listing } from '../../core/listings/listing.ts';
 import { filterRules, type NameFilter } from '../../core/listings/name-filter.ts';
 import { OperationTable, type Operator } from '../../core/operator.ts';
 import { type CallOptions, OptionTable } from '../../core/options.ts';
+import { hasNamedCandidate } from '../../election/candidate-keys.ts';
 import { ownershipIn } from '../../waitlist/holder.ts';
 import { readerPart } from '../../waitlist/kind.ts';
 import {
   type Contender,
+  type ElectionRecords,
   followQueues,
   type HolderRemoved,
   holdersIn,
+  isOfLock,
   type Queue,
   type RemoveOptions,
   readQueues,
@@ -22,7 +25,7 @@ import { type DeadlockStep, deadlocksIn } from './deadlocks.ts';
 /** Lock that is held or waited for. */
 export interface LockInfo {
   readonly name: string;
-  /** `unknown` if no contender says that it is a lock. It may then be an election without values. */
+  /** `unknown` if no contender says that it is a lock. It may then be an election of Go without values. */
   readonly kind: 'lock' | 'unknown';
   /** Null while the lock is blocked. */
   readonly holder: Contender | null;
@@ -94,15 +97,15 @@ export class LockOperations {
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
   async list(options: NameFilter & CallOptions = {}): Promise<LockList> {
-    return await readQueues(this.#operator.client, { ...listTable.check(options), times: 'all' }, (queues) =>
-      locksIn(queues, this.#operator.client.runtime.wall()),
+    return await readQueues(this.#operator.client, { ...listTable.check(options), times: 'all' }, (queues, { kvs }) =>
+      locksIn(queues, kvs, this.#operator.client.runtime.wall()),
     );
   }
 
   /** Emits the result of `list`, and again after each change. Without `name` or `prefix`, it receives every write of the store. */
   watch(options: NameFilter = {}): Feed<LockList> {
-    return followQueues(this.#operator.client, { ...watchTable.check(options), times: 'all' }, (queues) =>
-      locksIn(queues, this.#operator.client.runtime.wall()),
+    return followQueues(this.#operator.client, { ...watchTable.check(options), times: 'all' }, (queues, { kvs }) =>
+      locksIn(queues, kvs, this.#operator.client.runtime.wall()),
     );
   }
 
@@ -118,18 +121,16 @@ export class LockOperations {
   }
 }
 
-export function locksIn(all: readonly Queue[], now: number): Pick<LockList, 'locks' | 'deadlocks'> {
+export function locksIn(all: readonly Queue[], records: ElectionRecords['kvs'], now: number): Pick<LockList, 'locks' | 'deadlocks'> {
   // Locks never have a value of their own.
-  const queues = all.filter(({ contenders }) => contenders.some(({ value }) => value === ''));
+  const mayBeLock = (queue: Queue): boolean => queue.contenders.some(({ value }) => value === '') && !hasNamedCandidate(records, queue);
+  const queues = all.filter((queue) => queue.contenders.some(isOfLock) || mayBeLock(queue));
   const locks = queues.map((queue): LockInfo => {
     const { name, contenders, blockedBy } = queue;
     const holders = holdersIn(queue);
-    const kind = contenders.some(({ process, isReader, owner }) => process !== null || isReader || owner !== undefined)
-      ? 'lock'
-      : 'unknown';
     return {
       name,
-      kind,
+      kind: contenders.some(isOfLock) ? 'lock' : 'unknown',
       holder: holders[0] ?? null,
       ...(holders.length > 1 && { coReaders: holders.slice(1) }),
       waiters: contenders.slice(holders.length),

@@ -128,7 +128,10 @@ class Reading {
     // Without the permission for all keys, locks are found by reading every key that the user may read.
     if (isLimited ? this.#limit < leasesMin : leases.length > Math.max(leasesMin, 2 * this.#limit)) return this.#giveUp(kinds);
     await this.#withinTime(kinds, async (request) => {
-      const { locks, elections, ...listing } = await readQueues(client, request, (all) => ({ ...locksIn(all, 0), ...electionsIn(all) }));
+      const { locks, elections, ...listing } = await readQueues(client, request, (all, { kvs }) => ({
+        ...locksIn(all, kvs, 0),
+        elections: electionsIn(all, kvs),
+      }));
       this.#note(kinds, listing);
       for (const { name, holder, waiters } of locks) {
         const aliases = [holder, ...waiters].flatMap((one) => one?.owner ?? []);
