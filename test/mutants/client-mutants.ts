@@ -102,7 +102,7 @@ export const clientMutants: readonly Mutant[] = [
     origin: 'planted: a reader joins a downgraded writer although another writer waits between them',
     edits: [
       {
-        file: 'packages/recipes/src/lock/read-write.ts',
+        file: 'packages/recipes/src/waitlist/turn.ts',
         find: '(other === undefined && isReader(nearest))',
         replace: 'isReader(other ?? nearest)',
       },

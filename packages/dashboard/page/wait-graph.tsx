@@ -103,6 +103,8 @@ function graphOf(locks: readonly LockRow[]): Graph {
     boxes.set(box.id, box);
     return box.id;
   };
+  const addLock = (name: string, isDeadlocked: boolean): string =>
+    add({ id: `lock ${name}`, title: name, href: linkTo('locks', { name }), isDeadlocked });
   const processOf = ({ process, lease, owner }: Contender): string =>
     owner !== undefined
       ? add({ id: `owner ${owner}`, title: owner, detail: 'owner' })
@@ -114,10 +116,10 @@ function graphOf(locks: readonly LockRow[]): Graph {
   const waitingParties = new Set(locks.flatMap(({ waiters }) => waiters.map(({ process }) => JSON.stringify(process))));
   const holdingParties = new Set(locks.flatMap(({ holder }) => (holder?.process && holder.owner === undefined ? processOf(holder) : [])));
   const isWaiting = ({ process }: Contender): number => Number(waitingParties.has(JSON.stringify(process)));
-  for (const { name, holders, holding, waiters, waiting, blockedBy, isDeadlocked } of locks.toSorted((one, other) =>
+  for (const { name, holders, holding, waiters, waiting, blockedBy, waitsFor, isDeadlocked } of locks.toSorted((one, other) =>
     one.name < other.name ? -1 : 1,
   )) {
-    const lock = add({ id: `lock ${name}`, title: name, href: linkTo('locks', { name }), isDeadlocked });
+    const lock = addLock(name, isDeadlocked);
     const join = (from: string, to: string, label: Arrow['label']) => arrows.set(`${from} ${to}`, { from, to, label, isDeadlocked });
     for (const waiter of waiters.slice(0, waitersMax)) {
       join(processOf(waiter), lock, 'waits for');
@@ -130,7 +132,8 @@ function graphOf(locks: readonly LockRow[]): Graph {
     const drawn = holders.rows.toSorted((one, other) => isWaiting(other) - isWaiting(one)).slice(0, readersMax);
     for (const holder of drawn) join(lock, processOf(holder), 'held by');
     if (holding > drawn.length) join(lock, add({ id: `readers ${name}`, title: `${holding - drawn.length} more` }), 'held by');
-    if (holding === 0) join(lock, add({ id: `key ${blockedBy}`, title: `${blockedBy}`, detail: 'key that blocks' }), 'waits for');
+    if (waitsFor !== undefined) join(lock, boxes.get(`lock ${waitsFor}`)?.id ?? addLock(waitsFor, false), 'waits for');
+    else if (holding === 0) join(lock, add({ id: `key ${blockedBy}`, title: `${blockedBy}`, detail: 'key that blocks' }), 'waits for');
   }
   return { boxes: [...boxes.values()], arrows: [...arrows.values()] };
 }

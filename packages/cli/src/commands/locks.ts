@@ -27,7 +27,7 @@ const release: Command<{ name: string; token?: string }> = {
     const [lock] = (await readLock(name, cli)).locks as [LockInfo];
     const { coReaders = [], waiters } = lock;
     const holder = coReaders.find((reader) => reader.token === token) ?? lock.holder;
-    if (holder === null) throw new Failure('conflict', `the lock "${name}" has no holder: the key "${lock.blockedBy}" blocks it`);
+    if (holder === null) throw new Failure('conflict', `the lock "${name}" has no holder: ${obstacleOf(lock)}`);
     if (token !== undefined && token !== holder.token)
       throw new Failure('conflict', `the holder of "${name}" has the token ${holder.token}, not ${token}, so nothing was changed`);
     const plan = [
@@ -89,10 +89,12 @@ async function completeName(typed: readonly string[], cli: Context): Promise<str
 }
 
 function overview(all: readonly LockInfo[]): View {
-  const rows = all.map(({ name, holder, coReaders = [], waiters, blockedBy }) => [
+  const rows = all.map(({ name, holder, coReaders = [], waiters, blockedBy, waitsFor }) => [
     name,
     holder === null
-      ? tinted('bad', `blocked by the key ${blockedBy}`)
+      ? waitsFor === undefined
+        ? tinted('bad', `blocked by the key ${blockedBy}`)
+        : `nobody, waits for ${waitsFor}`
       : [who(holder), timeLeft(holder.expiresAt), holder.isReader ? ` (${count(1 + coReaders.length, 'reader')})` : ''],
     age(holder?.askedAt),
     waiters.length,
@@ -107,12 +109,16 @@ function queue(name: string, lock: LockInfo | undefined): View {
   const waiting = lock.waiters.map((waiter, at) => row(`waiter ${at + 1}${waiter.isReader ? ' (reader)' : ''}`, waiter));
   const holders = lock.holder ? [lock.holder, ...(lock.coReaders ?? [])] : [];
   return [
-    lock.blockedBy !== null && tinted('bad', `Nobody gets this lock while the key "${lock.blockedBy}" exists.`),
+    lock.blockedBy !== null && tinted(lock.waitsFor === undefined ? 'bad' : 'plain', `Nobody holds this lock: ${obstacleOf(lock)}.`),
     table(
       ['PLACE', 'PROCESS', 'ASKED', 'TOKEN', 'LEASE'],
       [...holders.map((one) => row(tinted('good', one.isReader ? 'reader' : 'holder'), one)), ...waiting],
     ),
   ];
+}
+
+function obstacleOf({ blockedBy, waitsFor }: LockInfo): string {
+  return waitsFor === undefined ? `the key "${blockedBy}" blocks it` : `its first waiter also needs "${waitsFor}"`;
 }
 
 function who({ owner, process }: Contender): Text {

@@ -138,7 +138,7 @@ function One({ name }: { name: string }) {
         {(list) => (
           <>
             <Deadlocks deadlocks={list.deadlocks} />
-            {lock?.blockedBy && <Blocked by={lock.blockedBy} />}
+            {lock?.blockedBy && !lock.waitsFor && <Blocked by={lock.blockedBy} />}
             {list.deadlocks.length === 0 && !lock?.blockedBy && <FindingsAbout area="locks" name={name} />}
             <Card title="Holder and queue" tools={lock && lock.holding > 1 && <Search label="Filter readers by process" />}>
               <Table<Contender>
@@ -216,6 +216,7 @@ function HeldFor({ holder: { askedAt } }: { holder: Contender }) {
 
 function Trouble({ lock }: { lock: LockRow }) {
   if (lock.isDeadlocked) return <Badge tone="critical">possible deadlock</Badge>;
+  if (lock.waitsFor !== undefined) return <Badge>waits for {cut(lock.waitsFor, 24)}</Badge>;
   if (lock.blockedBy !== null) return <Badge tone="critical">blocked</Badge>;
   return lock.kind === 'unknown' ? <Badge>lock or election</Badge> : null;
 }

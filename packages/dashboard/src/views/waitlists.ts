@@ -61,6 +61,7 @@ export function lockView({ locks, deadlocks }: LockList, window: Window): LockVi
     kind: lock.kind,
     holder: lock.holder,
     blockedBy: lock.blockedBy,
+    ...(lock.waitsFor !== undefined && { waitsFor: lock.waitsFor }),
     waiters: lock.waiters.slice(0, contendersMax),
     holders: holdersIn(lock),
     holding: holdersOf(lock).length,

@@ -1,5 +1,5 @@
 import type { BodyResult, TypedBody } from '@conclave/sdk';
-import { type Namespace, put, range } from '@conclave/sdk';
+import { type Namespace, put } from '@conclave/sdk';
 import { retry } from '@conclave/sdk/internal';
 import { type BodyArguments, optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
@@ -7,10 +7,10 @@ import { invalidArgument } from '../core/errors.ts';
 import { OptionTable } from '../core/options.ts';
 import { contend } from '../waitlist/contend.ts';
 import { contendRules, type FixedTurnOptions } from '../waitlist/contend-options.ts';
-import { askerFields, isReader, readerValue } from '../waitlist/holder.ts';
+import { askerFields, readerValue } from '../waitlist/holder.ts';
 import { lockKind, type QueueKind, readerPart } from '../waitlist/kind.ts';
 import { runEnclosed } from '../waitlist/nesting.ts';
-import { olderWaiters, type TurnRule } from '../waitlist/turn.ts';
+import { afterWriters } from '../waitlist/turn.ts';
 import { isTransient, writeTo } from '../waitlist/waiter.ts';
 import { Lock, type LockBody, type LockOptions } from './lock.ts';
 
@@ -23,21 +23,6 @@ const readOptions = new OptionTable<ReadWriteOptions>('readLock', contendRules);
 const writeOptions = new OptionTable<ReadWriteOptions>('writeLock', contendRules);
 
 const readKind: QueueKind = { ...lockKind, keyPart: readerPart };
-
-/**
- * Waits until no older writer is left. Writers, in Go too, wait for all older keys, and so for the readers. A writer that has
- * downgraded keeps its key, and is then the oldest.
- */
-const afterWriters: TurnRule = {
-  reads: ([queue], before) => [olderWaiters(range(`${queue}/`, `${queue}/${readerPart}`), before, 2)],
-  judge([queue = ''], [ahead = []]) {
-    const [nearest, other] = ahead;
-    if (nearest === undefined || (other === undefined && isReader(nearest))) return undefined;
-    // A reader that is not the oldest belongs to a lock with a nested name.
-    const wakes = (isReader(nearest) ? ahead : [nearest]).map(({ key }) => ({ keys: key, onPut: true }));
-    return { queue, wakes, holder: other === undefined ? nearest.key : undefined };
-  },
-};
 
 /**
  * Lock that excludes readers and other writers, until it is downgraded.

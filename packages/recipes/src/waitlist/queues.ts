@@ -17,7 +17,7 @@ import { withCaller } from '@conclave/sdk/internal';
 import { type RevisionLike, toName, toRevision } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import type { ProcessInfo } from '../core/identity.ts';
-import { authorshipRules } from '../core/journal/journal.ts';
+import { authorshipRules, journalRoot } from '../core/journal/journal.ts';
 import { recordedChange } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
 import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/listings/listing.ts';
@@ -25,9 +25,10 @@ import { type NameFilter, Selection } from '../core/listings/name-filter.ts';
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
 import { aBoolean, anything, type CallOptions, type Rules } from '../core/options.ts';
 import { presenceRootOf } from '../core/presence/presence.ts';
-import { askerIn, isReader, ownershipIn } from './holder.ts';
+import { askerIn, isReader, ownershipIn, readerValue } from './holder.ts';
 import { readerPart } from './kind.ts';
 import { OwnerTimes, type TimedKey } from './owner-times.ts';
+import { turnsIn } from './turn.ts';
 
 /** Holder or waiter of a lock, or leader or candidate of an election. */
 export interface Contender {
@@ -60,8 +61,10 @@ export interface Queue {
   readonly name: string;
   /** Oldest first. */
   readonly contenders: readonly [Contender, ...Contender[]];
-  /** Older key below `<name>/` that is not in this queue, and that all contenders wait for. */
+  /** Older key outside this queue that all contenders wait for. It lies below `<name>/`, or below `<waitsFor>/`. */
   readonly blockedBy: string | null;
+  /** Set if the first contender has asked for several names, and still waits for this other one. */
+  readonly waitsFor?: string;
 }
 
 export interface RemoveOptions extends ChangeOptions {
@@ -82,13 +85,14 @@ export interface HolderRemoved extends Changed {
   readonly attachedKeyCount: number;
 }
 
-/** `times` selects the locks of owners whose end is read. */
-type Query = NameFilter & { readonly times?: 'all' | 'contended' };
+/** `withReleases` adds the journal of forced releases. `times` selects the locks of owners whose end is read. */
+type Query = NameFilter & { readonly withReleases?: boolean; readonly times?: 'all' | 'contended' };
 
-/** Keys that elections keep beside their queues, and the missing permissions for them. */
+/** Keys that elections keep beside their queues, and the missing permissions for them. `releases` has entries of the journal. */
 export interface ElectionRecords {
   readonly kvs: ReadonlyMap<string, KeyValue>;
   readonly problems: readonly Problem[];
+  readonly releases: ReadonlyMap<string, KeyValue>;
 }
 
 const recordsRoot = presenceRootOf('election');
@@ -116,10 +120,11 @@ const refreshMs = 2_000;
 const leaseLagMs = 5_000;
 
 /** Returns the contenders that have their turn: the first, or all readers before the first writer. */
-export function holdersIn({ contenders, blockedBy }: Queue): readonly Contender[] {
-  if (blockedBy !== null) return [];
-  const writerAt = contenders.findIndex(({ isReader }) => isReader !== true);
-  return contenders.slice(0, writerAt < 0 ? undefined : Math.max(1, writerAt));
+export function holdersIn({ name, contenders, blockedBy }: Queue): readonly Contender[] {
+  const places = contenders
+    .values()
+    .map(({ key, token, isReader }) => ({ key, value: isReader ? readerValue('') : '', createRevision: BigInt(token) }));
+  return blockedBy === null ? contenders.slice(0, turnsIn(name, places)) : [];
 }
 
 /** Returns whether the key of a contender says that it belongs to a lock. */
@@ -313,14 +318,14 @@ async function unlessDenied<T>(call: Promise<T>): Promise<T | undefined> {
 
 /** Contenders in the queues below some prefixes. Keeps no other keys, because locks may lie between any amount of data. */
 class Queues {
-  readonly records = { kvs: new Map<string, KeyValue>(), problems: [] as readonly Problem[] };
+  readonly records = { kvs: new Map<string, KeyValue>(), problems: [] as readonly Problem[], releases: new Map<string, KeyValue>() };
   readonly #recordPrefixes: readonly string[];
   readonly #client: Namespace;
   readonly #name: string | undefined;
   readonly #prefixes: readonly string[];
   readonly #options: RequestOptions;
   readonly #entries = new Map<string, { readonly name: string; readonly token: bigint; readonly contender: Contender }>();
-  /** Contenders before which there is no key. None can appear, because a new key is always younger. */
+  /** Contenders before which there is no key, in any of their queues. None can appear, because a new key is always younger. */
   readonly #unblocked = new WeakSet<Contender>();
   /** Held keys of owners. */
   readonly #timed = new WeakMap<Contender, TimedKey>();
@@ -335,7 +340,7 @@ class Queues {
     const selection = selectionOf(filter);
     // The names of locks and elections are not escaped in their queues.
     this.#prefixes = selection.name === undefined ? selection.prefixes : [`${selection.name}/`];
-    this.#recordPrefixes = selection.below(recordsRoot);
+    this.#recordPrefixes = [...selection.below(recordsRoot), ...(filter.withReleases === true ? [`${journalRoot}locks/`] : [])];
     this.#name = filter.name === undefined ? undefined : String(filter.name);
     this.#options = options;
     this.#times = new OwnerTimes(client.runtime);
@@ -370,7 +375,7 @@ class Queues {
   /** Returns the parts together with those of the records. */
   async #loadRecords(parts: Parts): Promise<Parts> {
     const { targets, problems } = await readableParts(this.#client, this.#recordPrefixes, this.#options);
-    this.records.problems = problems;
+    this.records.problems = problems.filter(({ key }) => key.startsWith(recordsRoot));
     for (const target of targets)
       for await (const kv of this.#client.scan(target, { ...this.#options, revision: parts.revision })) this.take(kv.key, kv);
     return this.#prefixes.some((start) => recordsRoot.startsWith(start)) ? parts : { ...parts, targets: [...parts.targets, ...targets] };
@@ -379,8 +384,9 @@ class Queues {
   /** Notes the new content of a key. Returns whether it is or was the key of a contender or a record. */
   take(key: string, kv: KeyValue | undefined): boolean {
     if (this.#recordPrefixes.some((start) => key.startsWith(start))) {
-      if (kv === undefined) this.records.kvs.delete(key);
-      else this.records.kvs.set(key, kv);
+      const kvs = key.startsWith(recordsRoot) ? this.records.kvs : this.records.releases;
+      if (kv === undefined) kvs.delete(key);
+      else kvs.set(key, kv);
       return true;
     }
     const name = kv && nameOf(kv);
@@ -428,16 +434,38 @@ class Queues {
     for (const { name, contender } of [...this.#entries.values()].sort((one, other) => (one.token < other.token ? -1 : 1)))
       if (byName.get(name)?.push(contender) === undefined) byName.set(name, [contender]);
     const unsure = [...byName].filter(([, [first]]) => !this.#unblocked.has(first));
+    const places = [...this.#entries.values(), ...(await this.#placesOutside(unsure.map(([, [first]]) => first)))];
+    // A lock writes the keys of all its names in one transaction, so they have one token.
+    const tokens = new Set(unsure.map(([, [first]]) => BigInt(first.token)));
+    const asked = places.filter(({ token }) => tokens.has(token));
     const older = await this.#inBatches<ListResult>(
-      unsure.map(([name, [first]]) =>
-        list(prefix(`${name}/`), { maxCreateRevision: BigInt(first.token) - 1n, sort: { by: 'createRevision' }, limit: 1, keysOnly: true }),
+      asked.map(({ name, token }) =>
+        list(prefix(`${name}/`), { maxCreateRevision: token - 1n, sort: { by: 'createRevision' }, limit: 1, keysOnly: true }),
       ),
     );
-    const blockers = new Map(unsure.map(([name], at) => [name, older[at]?.kvs[0]?.key]));
-    for (const [name, [first]] of unsure) if (blockers.get(name) === undefined) this.#unblocked.add(first);
+    const blocked = asked.flatMap(({ name, token }, at) => older[at]?.kvs.map(({ key }) => ({ name, token, key })) ?? []);
+    const waits = Map.groupBy(blocked, ({ token }) => `${token}`);
+    for (const [, [first]] of unsure) if (!waits.has(first.token)) this.#unblocked.add(first);
     return [...byName]
-      .map(([name, contenders]) => ({ name, contenders, blockedBy: blockers.get(name) ?? null }))
+      .map(([name, contenders]): Queue => {
+        const all = waits.get(contenders[0].token);
+        const wait = all?.find((one) => one.name === name) ?? all?.[0];
+        return { name, contenders, blockedBy: wait?.key ?? null, ...(wait && wait.name !== name && { waitsFor: wait.name }) };
+      })
       .sort((one, other) => (one.name < other.name ? -1 : 1));
+  }
+
+  /** Finds the keys that a filter hides on the leases of contenders that may have asked for several names. */
+  async #placesOutside(contenders: readonly Contender[]): Promise<{ readonly name: string; readonly token: bigint }[]> {
+    if (this.#prefixes.includes('')) return [];
+    const mayWait = contenders.filter(({ value, isReader, expiresAt }) => value === '' && !isReader && expiresAt === undefined);
+    const keys: string[] = [];
+    await this.#each([...new Set(mayWait.map(({ lease }) => lease))], async (lease) => {
+      const info = await unlessDenied(this.#client.lease.timeToLive(BigInt(`0x${lease}`), { ...this.#options, keys: true }));
+      for (const key of info?.keys ?? []) if (!this.#entries.has(key) && (key.endsWith(`/${lease}`) || mayBeOwners(key))) keys.push(key);
+    });
+    const kvs = (await unlessDenied(this.#inBatches<KeyValue | undefined>(keys.map((key) => get(key))))) ?? [];
+    return kvs.flatMap((kv) => (kv && nameOf(kv) ? { name: nameOf(kv) as string, token: kv.createRevision } : []));
   }
 
   /** Rejects with `unavailable` if an earlier list of leases has missed a contender that existed at the revision. */

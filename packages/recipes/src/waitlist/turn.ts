@@ -1,4 +1,9 @@
-import { type Target as Keys, type KeyValue, type ListOperation, list, prefix } from '@conclave/sdk';
+import { type Target as Keys, type KeyValue, type ListOperation, list, prefix, range } from '@conclave/sdk';
+import { isReader } from './holder.ts';
+import { readerPart } from './kind.ts';
+
+/** Fields of a key by which the rules of locks and elections decide. */
+export type Place = Pick<KeyValue, 'key' | 'value' | 'createRevision'>;
 
 /** Keys to watch. When they change, the waiter reads its queue again. */
 export interface Wake {
@@ -17,7 +22,7 @@ export interface Wait {
 }
 
 /** Decides when a waiter has its *turn*: it holds the lock, permit or leadership. Younger waiters must never take a turn away. */
-export interface TurnRule {
+export interface TurnRule<Found = KeyValue> {
   /** Returns the reads that `judge` needs. @param before - token of the waiter; undefined if it has none yet */
   reads(queues: readonly string[], before: bigint | undefined): readonly ListOperation[];
   /**
@@ -25,7 +30,7 @@ export interface TurnRule {
    *
    * @param found - results of `reads`, without the waiter's own keys
    */
-  judge(queues: readonly string[], found: readonly (readonly KeyValue[])[]): Wait | undefined;
+  judge(queues: readonly string[], found: readonly (readonly Found[])[]): Wait | undefined;
   /** Returns a value that the waiter writes to its key once it has its turn, so that later waiters can tell holders from waiters. */
   valueAtTurn?(): string;
 }
@@ -41,7 +46,7 @@ export function olderWaiters(keys: Keys, before: bigint | undefined, count: numb
 }
 
 /** Waits until no queue has an older waiter. Watches only the youngest of them, so that a release wakes a single waiter. */
-export const oldestFirst: TurnRule = {
+export const oldestFirst: TurnRule<Place> = {
   reads: (queues, before) => queues.map((queue) => olderWaiters(prefix(`${queue}/`), before, 2)),
   judge(queues, found) {
     let wait: Wait | undefined;
@@ -55,3 +60,32 @@ export const oldestFirst: TurnRule = {
     return wait;
   },
 };
+
+/**
+ * Waits until no older writer is left. Writers, in Go too, wait for all older keys, and so for the readers. A writer that has
+ * downgraded keeps its key, and is then the oldest.
+ */
+export const afterWriters: TurnRule<Place> = {
+  reads: ([queue], before) => [olderWaiters(range(`${queue}/`, `${queue}/${readerPart}`), before, 2)],
+  judge([queue = ''], [ahead = []]) {
+    const [nearest, other] = ahead;
+    if (nearest === undefined || (other === undefined && isReader(nearest))) return undefined;
+    // A reader that is not the oldest belongs to a lock with a nested name.
+    const wakes = (isReader(nearest) ? ahead : [nearest]).map(({ key }) => ({ keys: key, onPut: true }));
+    return { queue, wakes, holder: other === undefined ? nearest.key : undefined };
+  },
+};
+
+/** Returns how many keys at the front of a queue have their turn in it, by the rules of their waiters. @param keys - oldest first */
+export function turnsIn(queue: string, keys: Iterable<Place>): number {
+  const older: Place[] = [];
+  const writers: Place[] = [];
+  for (const own of keys) {
+    const isReading = own.key.startsWith(`${queue}/${readerPart}`);
+    const found = (isReading ? writers : older).slice(-2).reverse();
+    if ((isReading ? afterWriters : oldestFirst).judge([queue], [found]) !== undefined) break;
+    older.push(own);
+    if (!isReading) writers.push(own);
+  }
+  return older.length;
+}

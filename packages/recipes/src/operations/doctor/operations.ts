@@ -28,7 +28,16 @@ import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, notic
 import { withLosses } from './loss-faults.ts';
 import { examineQueues } from './queue-faults.ts';
 import { rechecked } from './recheck.ts';
-import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings, slowLocks } from './recipe-faults.ts';
+import {
+  examineFlags,
+  examineJobs,
+  examineLeaders,
+  examineLocks,
+  examineServices,
+  examineSettings,
+  keptLocks,
+  slowLocks,
+} from './recipe-faults.ts';
 import { examineSemaphores } from './semaphore-faults.ts';
 import { examineShards } from './shard-faults.ts';
 import type { Source } from './source.ts';
@@ -81,7 +90,7 @@ export class DoctorOperations {
     const queuesIn = (queues: readonly Queue[], records: ElectionRecords) => {
       const now = client.runtime.wall();
       const list = locksIn(queues, records.kvs, now);
-      return { ...list, ...recordedElectionsIn(queues, records), slow: slowLocks(list.locks, now) };
+      return { ...list, ...recordedElectionsIn(queues, records), slow: slowLocks(list.locks, now), kept: keptLocks(list.locks, records) };
     };
     const completed = (area: 'leaders' | 'jobs' | 'services', list: Listing & Absences, examination: Examination): Examination =>
       withProblems(withLosses(examination, list, { area, now: client.runtime.wall() }), list.problems);
@@ -98,8 +107,8 @@ export class DoctorOperations {
       this.#cluster,
       rechecked(client, {
         areas: ['locks', 'leaders'],
-        read: (options) => readQueues(client, { ...options, times: 'contended' }, queuesIn),
-        watch: () => followQueues(client, { times: 'contended' }, queuesIn),
+        read: (options) => readQueues(client, { ...options, withReleases: true, times: 'contended' }, queuesIn),
+        watch: () => followQueues(client, { withReleases: true, times: 'contended' }, queuesIn),
         examine: (all) => [
           withProblems(examineLocks(all), all.problems),
           completed('leaders', all, withAbsentLeaders(all, examineLeaders(all))),

@@ -1,5 +1,6 @@
+import { readEntry } from '../../core/journal/journal.ts';
 import { scheduleRoot } from '../../jobs/layout.ts';
-import type { Contender } from '../../waitlist/queues.ts';
+import type { Contender, ElectionRecords } from '../../waitlist/queues.ts';
 import type { Refusals, RefusingService, SettingsUse } from '../config/refusing-services.ts';
 import { listed } from '../config/waiting-change.ts';
 import type { Absence } from '../core/absence.ts';
@@ -30,6 +31,15 @@ export interface Queues extends Pick<LockList, 'locks' | 'deadlocks'> {
   readonly elections: readonly ElectionInfo[];
   /** Locks whose next waiter has waited for long. */
   readonly slow: readonly LockInfo[];
+  /** Locks with waiters, whose holder has lost another of its names to a forced release. */
+  readonly kept: readonly LockInfo[];
+}
+
+/** Asks the journal, because the keys that are left look like those of a healthy holder. A session uses a key again, with a later token. */
+export function keptLocks(locks: readonly LockInfo[], { releases }: ElectionRecords): LockInfo[] {
+  const edits = [...releases.values()].flatMap((kv) => readEntry(kv, [])?.edits.map(({ key }) => [key, kv.createRevision] as const) ?? []);
+  const releasedAt = new Map(edits);
+  return locks.filter(({ holder, waiters }) => holder && waiters.length > 0 && (releasedAt.get(holder.key) ?? 0n) > BigInt(holder.token));
 }
 
 /** Leaves out the locks of schedules, which are reported as overdue jobs. */
@@ -38,16 +48,16 @@ export function slowLocks(locks: readonly LockInfo[], now: number): LockInfo[] {
 }
 
 export function examineLocks(queues: Queues): Examination {
-  const { locks, deadlocks, slow } = queues;
+  const { locks, deadlocks, slow, kept } = queues;
   const holders = holdersOf(queues);
-  const blocked = locks.flatMap(({ name, waiters, blockedBy }) =>
-    blockedBy === null ? [] : [blockedFault({ noun: 'lock', name, waiters, blockedBy }, holders)],
+  const blocked = locks.flatMap(({ name, waiters, blockedBy, waitsFor }) =>
+    blockedBy === null || waitsFor !== undefined ? [] : [blockedFault({ noun: 'lock', name, waiters, blockedBy }, holders)],
   );
   const waiting = locks.reduce((sum, { waiters }) => sum + waiters.length, 0);
-  const held = locks.length - blocked.length;
+  const held = locks.filter(({ holder }) => holder !== null).length;
   const deadlocked = new Set(deadlocks.flat().map(({ lock }) => lock));
   return {
-    faults: [...deadlocks.map(deadlockFault), ...blocked],
+    faults: [...deadlocks.map(deadlockFault), ...blocked, ...kept.map(keptFault)],
     longWaits: slow.filter(({ name }) => !deadlocked.has(name)).flatMap(longWaitOf),
     summary: locks.length === 0 ? 'none' : `${held} held, ${waiting} waiting`,
   };
@@ -100,6 +110,18 @@ function blockedFault({ noun, name, waiters, blockedBy }: Blocked, holders: Read
   const title = `A key keeps everyone from ${noun === 'lock' ? 'getting the lock' : 'leading'} ${name}`;
   const cure = `Delete the key if nothing needs it. Otherwise give the ${noun} a name below which no data lies.`;
   return { ...fault, severity: 'critical', title, cure, command: commandLine('del', [blockedBy]) };
+}
+
+function keptFault({ name, holder, waiters }: LockInfo): Fault {
+  return {
+    code: 'lock-partly-released',
+    severity: 'warning',
+    subject: name,
+    title: `The holder of ${name} still keeps it, after another of its names was released`,
+    evidence: [`${whoIs(holder as Contender)} holds it`, ...waiters.map((one) => `${whoIs(one)} waits${sinceOf(one)}`)],
+    cure: 'The holder frees it once its work has ended. If it hangs, restart it, or release this name too.',
+    command: commandLine('locks release', [name], ['--token', (holder as Contender).token]),
+  };
 }
 
 function longWaitOf({ name, holder, coReaders = [], waiters }: LockInfo): LongWait[] {

@@ -14,15 +14,18 @@ const deadlocksMax = 100;
 /** Returns circles of processes and owners that wait for each other. Contenders without a process count as one if they share a lease. */
 export function deadlocksIn(queues: readonly Queue[], now: number): DeadlockStep[][] {
   const byKey = new Map(queues.flatMap(({ contenders }) => contenders.map((one) => [one.key, one])));
+  const byName = new Map<string | undefined, Queue>(queues.map((queue) => [queue.name, queue]));
   /** Steps by the waiting party, and by the party that it waits for. */
   const waits = new Map<string, Map<string, DeadlockStep>>();
   for (const queue of queues) {
-    const { name, contenders, blockedBy } = queue;
-    const own = holdersIn(queue);
+    let cause = queue;
+    // A waiter for several names holds up its queue, but holds nothing itself.
+    while (byName.has(cause.waitsFor)) cause = byName.get(cause.waitsFor) as Queue;
+    const { name, blockedBy } = cause;
     const outer = blockedBy === null ? undefined : byKey.get(blockedBy);
     // Many readers of one process count once.
-    const holders = new Map((outer === undefined ? own : [outer]).map((holder) => [partyOf(holder), holder]));
-    for (const waiter of contenders.slice(own.length)) {
+    const holders = new Map((outer === undefined ? holdersIn(cause) : [outer]).map((holder) => [partyOf(holder), holder]));
+    for (const waiter of queue.contenders.slice(holdersIn(queue).length)) {
       if (waiter.askedAt !== null && now - Date.parse(waiter.askedAt) < longWaitMs) continue;
       // A call with an owner holds up both that owner and its process.
       for (const from of new Set([partyOf(waiter), processOf(waiter)])) {

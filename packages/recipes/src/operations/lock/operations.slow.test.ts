@@ -35,6 +35,25 @@ onEveryTarget('operations on locks and elections', (target) => {
     expect((await ops.changes.list({ kind: 'lock' })).changes).toMatchObject([{ subject: 'b', edits: [{ name: 'b' }, { name: 'a' }] }]);
   });
 
+  it('lists a waiter for two names as no holder, and has the doctor warn only of a holder that has lost a name', async () => {
+    const ops = operations(target.namespace);
+    const codes = async () => (await ops.doctor.check()).findings.flatMap(({ area, code }) => (area === 'locks' ? code : []));
+    const [cart, billing] = [await join('cart'), await join('billing')];
+    let waiting: Promise<unknown> | undefined;
+    const locking = lock(cart, ['b', 'c'], async ({ token }) => {
+      waiting = lock(billing, ['a', 'b'], async () => undefined);
+      await queued('b', 2);
+      const free = { name: 'a', holder: null, waitsFor: 'b', waiters: [{ process: named('billing') }] };
+      for (const filter of [{}, { name: 'a' }, { prefix: 'a' }]) expect((await ops.locks.list(filter)).locks[0]).toMatchObject(free);
+      expect(await codes()).toEqual([]);
+      await ops.locks.release('c', { token });
+      expect(await codes()).toEqual(['lock-partly-released']);
+    });
+    await expect(locking).rejects.toMatchObject({ code: 'lock-lost' });
+    await waiting;
+    expect(await codes()).toEqual([]);
+  });
+
   it('names nothing else for a lock on the lease of a session', async () => {
     const cart = await join('cart');
     await using session = await cart.session();

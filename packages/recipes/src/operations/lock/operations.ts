@@ -27,14 +27,16 @@ export interface LockInfo {
   readonly name: string;
   /** `unknown` if no contender says that it is a lock. It may then be an election of Go without values. */
   readonly kind: 'lock' | 'unknown';
-  /** Null while the lock is blocked. */
+  /** Null while the lock is blocked. A lock on several names has a holder only once that has all of them. */
   readonly holder: Contender | null;
   /** Further readers that hold the lock together with `holder`. Missing if there are none. */
   readonly coReaders?: readonly Contender[];
   /** Next holder first. */
   readonly waiters: readonly Contender[];
-  /** Key below `<name>/` that keeps everyone from getting the lock: other data, or the holder of a lock with a nested name. */
+  /** Key that keeps everyone from getting the lock: data below `<name>/`, the holder of a nested name, or the first key of `waitsFor`. */
   readonly blockedBy: string | null;
+  /** Set if the first waiter has asked for several names, and still waits for this other one. */
+  readonly waitsFor?: string;
 }
 
 export interface LockList extends Listing {
@@ -126,15 +128,14 @@ export function locksIn(all: readonly Queue[], records: ElectionRecords['kvs'], 
   const mayBeLock = (queue: Queue): boolean => queue.contenders.some(({ value }) => value === '') && !hasNamedCandidate(records, queue);
   const queues = all.filter((queue) => queue.contenders.some(isOfLock) || mayBeLock(queue));
   const locks = queues.map((queue): LockInfo => {
-    const { name, contenders, blockedBy } = queue;
+    const { contenders, ...rest } = queue;
     const holders = holdersIn(queue);
     return {
-      name,
+      ...rest,
       kind: contenders.some(isOfLock) ? 'lock' : 'unknown',
       holder: holders[0] ?? null,
       ...(holders.length > 1 && { coReaders: holders.slice(1) }),
       waiters: contenders.slice(holders.length),
-      blockedBy,
     };
   });
   return { locks, deadlocks: deadlocksIn(queues, now) };
