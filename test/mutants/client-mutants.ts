@@ -112,7 +112,7 @@ export const clientMutants: readonly Mutant[] = [
   {
     name: 'semaphore-ignores-a-lower-limit',
     origin: 'planted: each caller of a semaphore obeys only its own limit',
-    edits: [{ file: 'packages/recipes/src/semaphore/semaphore.ts', find: 'lowest = Math.min(lowest, limit);', replace: '' }],
+    edits: [{ file: 'packages/recipes/src/semaphore/layout.ts', find: 'waiterIn(other).limit ?? lowest', replace: 'lowest' }],
     finders: [simulatedWith('semaphore', 20)],
   },
   {

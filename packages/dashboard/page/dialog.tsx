@@ -226,8 +226,9 @@ function deliberateConfirmation(hasActed: { current: boolean }) {
     },
     onKeyDownCapture: (event: TargetedKeyboardEvent<HTMLFormElement>): void => {
       const { key, repeat, ctrlKey, metaKey, target, currentTarget } = event;
-      // A person who begins to type gives the reason.
-      if (target instanceof HTMLHeadingElement && /^\S$/u.test(key) && !ctrlKey && !metaKey) firstField(currentTarget)?.focus();
+      // A person who begins to type gives the reason. In a checkbox, the spaces of that text would make a choice.
+      if (target instanceof HTMLHeadingElement && /^\S$/u.test(key) && !ctrlKey && !metaKey)
+        firstField(currentTarget.querySelector('.reason') ?? currentTarget)?.focus();
       if (key !== 'Enter' || (hasActed.current && !repeat)) return;
       event.preventDefault();
       event.stopPropagation();

@@ -43,6 +43,7 @@ interface Named {
 interface Holder extends Named {
   readonly token: string;
   readonly preview?: boolean;
+  readonly ifValue?: string;
 }
 
 /** Revision that the person saw when they began to edit. */
@@ -111,13 +112,19 @@ const lasting = <Arguments, Result>(run: Call<Arguments, Lasting<Result>>['run']
 
 /** All calls, by the name that a screen passes to `call`. */
 export const calls = {
-  'locks.release': write((ops, { name, token, preview }: Holder, by) => ops.locks.release(name, { token, preview, ...by })),
+  'locks.release': write((ops, { name, also = [], token, preview, ifValue }: Holder & { also?: readonly string[] }, by) =>
+    ops.locks.release([name, also].flat(), { token, preview, ifValue, ...by }),
+  ),
   'semaphores.setLimit': write((ops, { name, limit, ifRevision }: Named & Seen & { limit: number }, by) =>
     ops.semaphores.setLimit(name, limit, { ifRevision, ...by }),
   ),
   'semaphores.resetLimit': write((ops, { name, ifRevision }: Named & Seen, by) => ops.semaphores.resetLimit(name, { ifRevision, ...by })),
-  'semaphores.release': write((ops, { name, token, preview }: Holder, by) => ops.semaphores.release(name, { token, preview, ...by })),
-  'leaders.depose': write((ops, { name, token, preview }: Holder, by) => ops.leaders.depose(name, { token, preview, ...by })),
+  'semaphores.release': write((ops, { name, token, preview, ifValue }: Holder, by) =>
+    ops.semaphores.release(name, { token, preview, ifValue, ...by }),
+  ),
+  'leaders.depose': write((ops, { name, token, preview, ifValue }: Holder, by) =>
+    ops.leaders.depose(name, { token, preview, ifValue, ...by }),
+  ),
   'jobs.run': write((ops, { name, dueAt }: Named & { dueAt?: string | undefined }, by) => ops.jobs.run(name, { dueAt, ...by })),
   'jobs.pause': write((ops, { name }: Named, by) => ops.jobs.pause(name, by)),
   'jobs.resume': write((ops, { name, ifRevision }: Named & Seen, by) => ops.jobs.resume(name, { ifRevision, ...by })),

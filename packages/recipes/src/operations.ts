@@ -200,7 +200,8 @@ export type { QueueItemState } from './queue/layout.ts';
 export type { QueueCounts } from './queue/types.ts';
 export type { NoCallsCause, OverrideNote, WhyNoCalls } from './services/records.ts';
 export type { ShardMember } from './shards/layout.ts';
-export type { Contender, HolderRemoved, RemoveOptions } from './waitlist/queues.ts';
+export type { Contender } from './waitlist/queues.ts';
+export type { HolderRemoved, NamedContender, RemoveOptions } from './waitlist/removal.ts';
 
 export interface OperationsOptions {
   /** Author of the changes that name none. Default: none. */

@@ -43,6 +43,25 @@ onEveryTarget('conclave', (target) => {
     expect(await output('changes --kind lock')).toContain('taken from the owner checkout-7');
   });
 
+  test('locks release names the names that a holder keeps, who stays blocked, and all readers that come next', async () => {
+    const one = target.namespace;
+    const other = (await target.connect()).namespace(target.space);
+    const held = await lock(one, ['left', 'right']);
+    const both = lock(other, ['left', 'right']);
+    await expect.poll(() => output('locks left'), patiently).toContain('waiter 1');
+    const plan = await output('locks release left --dry-run');
+    expect(plan).toMatch(/no new holder.*Still blocked.*waits for "right".*keeps "right"/s);
+    expect(plan).toContain(`locks release right --token ${held.token}`);
+    await held.release();
+
+    await using writer = await both;
+    const readers = [one, other].map((reader) => readLock(reader, 'left', async () => undefined));
+    await expect.poll(() => output('locks left'), patiently).toContain('waiter 2');
+    expect((await output('locks release left --dry-run')).match(/The next holder of "left"/g)).toHaveLength(2);
+    await writer.release();
+    await Promise.all(readers);
+  });
+
   test('locks shows the readers of a lock as its holders', async () => {
     const one = target.namespace;
     const other = (await target.connect()).namespace(target.space);

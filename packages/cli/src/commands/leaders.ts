@@ -3,8 +3,8 @@ import { type Command, confirmOptions, reasonOption, watchOption } from '../comm
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
 import { absenceText } from '../output/absence.ts';
-import { alsoFreed } from '../output/also-freed.ts';
 import { line, table, type View } from '../output/layout.ts';
+import { asConfirmed, effectOf } from '../output/removal.ts';
 import { brief, moment, processName, type Text, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
 
@@ -25,19 +25,19 @@ const depose: Command<{ name: string; token?: string }> = {
   complete: completeName,
   async run({ name, token }, cli) {
     const [election] = (await readElection(name, cli)).elections as [ElectionInfo];
-    const { leader, candidates } = await cli.forPeople(election);
+    const { leader } = await cli.forPeople(election);
     if (leader === null) throw new Failure('conflict', `the election "${name}" has no leader: the key "${election.blockedBy}" blocks it`);
     if (token !== undefined && token !== leader.token)
       throw new Failure('conflict', `the leader of "${name}" has the token ${leader.token}, not ${token}, so nothing was changed`);
     const ops = await cli.operations();
+    const preview = await ops.leaders.depose(name, { token: leader.token, preview: true, ...cli.request });
     const plan = [
       line('This ends the term of ', labelOf(leader), ` in "${name}".`),
-      candidates[0] ? line('The next leader is ', labelOf(candidates[0]), '.') : 'There is no other candidate.',
-      alsoFreed(await ops.leaders.depose(name, { token: leader.token, preview: true, ...cli.request })),
+      effectOf(await cli.forPeople(preview), 'leader', labelOf),
     ];
-    if (!(await cli.confirm('Depose it?', plan, { election }))) return;
-    const changed = await ops.leaders.depose(name, { token: leader.token, ...cli.change });
-    cli.show(changed, [line('Deposed ', labelOf(leader), ` in "${name}".`), alsoFreed(changed)]);
+    if (!(await cli.confirm('Depose it?', plan, { election, preview }))) return;
+    const changed = await ops.leaders.depose(name, { token: leader.token, ...asConfirmed(preview, cli), ...cli.change });
+    cli.show(changed, [line('Deposed ', labelOf(leader), ` in "${name}".`), effectOf(await cli.forPeople(changed), 'leader', labelOf)]);
   },
 };
 

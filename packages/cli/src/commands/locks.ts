@@ -1,10 +1,10 @@
-import type { Contender, LockInfo, LockList } from '@conclave/recipes/operations';
+import type { Contender, HolderRemoved, LockInfo, LockList } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
-import { alsoFreed } from '../output/also-freed.ts';
 import { line, table, type View } from '../output/layout.ts';
-import { age, brief, count, processName, type Text, timeLeft, tinted } from '../output/text.ts';
+import { asConfirmed, effectOf } from '../output/removal.ts';
+import { age, brief, count, processName, shellWord, type Text, timeLeft, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
 
 const release: Command<{ name: string; token?: string }> = {
@@ -25,23 +25,27 @@ const release: Command<{ name: string; token?: string }> = {
   async run({ name, token }, cli) {
     const ops = await cli.operations();
     const [lock] = (await readLock(name, cli)).locks as [LockInfo];
-    const { coReaders = [], waiters } = lock;
+    const { coReaders = [] } = lock;
     const holder = coReaders.find((reader) => reader.token === token) ?? lock.holder;
     if (holder === null) throw new Failure('conflict', `the lock "${name}" has no holder: ${obstacleOf(lock)}`);
     if (token !== undefined && token !== holder.token)
       throw new Failure('conflict', `the holder of "${name}" has the token ${holder.token}, not ${token}, so nothing was changed`);
+    const preview = await ops.locks.release(name, { token: holder.token, preview: true, ...cli.request });
+    const effect = (removed: HolderRemoved): View => [
+      effectOf(removed, 'holder', who),
+      removed.owner === undefined &&
+        removed.otherLocks.map((kept) =>
+          cli.withConnection(`To free it now: conclave locks release ${shellWord(kept)} --token ${holder.token}`),
+        ),
+    ];
     const plan = [
       line(`This takes the lock "${name}" from `, who(holder), ', whose work may go on.'),
-      coReaders.length > 0
-        ? `It stays with ${count(coReaders.length, 'other reader')}; --token chooses among them.`
-        : waiters[0]
-          ? line('The next holder is ', who(waiters[0]), '.')
-          : 'Nobody waits for it.',
-      alsoFreed(await ops.locks.release(name, { token: holder.token, preview: true, ...cli.request })),
+      coReaders.length > 0 && `It stays with ${count(coReaders.length, 'other reader')}; --token chooses among them.`,
+      effect(preview),
     ];
-    if (!(await cli.confirm('Release it?', plan, { lock }))) return;
-    const changed = await ops.locks.release(name, { token: holder.token, ...cli.change });
-    cli.show(changed, [line(`Released "${name}" from `, who(holder), '.'), alsoFreed(changed)]);
+    if (!(await cli.confirm('Release it?', plan, { lock, preview }))) return;
+    const changed = await ops.locks.release(name, { token: holder.token, ...asConfirmed(preview, cli), ...cli.change });
+    cli.show(changed, [line(`Released "${name}" from `, who(holder), '.'), effect(changed)]);
   },
 };
 

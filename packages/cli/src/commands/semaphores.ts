@@ -1,10 +1,10 @@
-import type { SemaphoreCaller, SemaphoreInfo, SemaphoreList } from '@conclave/recipes/operations';
+import type { Contender, SemaphoreCaller, SemaphoreInfo, SemaphoreList } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
-import { alsoFreed } from '../output/also-freed.ts';
 import { outcome } from '../output/change.ts';
 import { line, table, type View } from '../output/layout.ts';
+import { asConfirmed, effectOf } from '../output/removal.ts';
 import { age, processName, type Text, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
 
@@ -60,13 +60,12 @@ const release: Command<{ name: string; token: string }> = {
     const holder = (await readOne(name, cli)).semaphores[0]?.holders.find((one) => one.token === token);
     if (holder === undefined) throw new Failure('conflict', `no holder of "${name}" has the token ${token}, so nothing was changed`);
     const ops = await cli.operations();
-    const plan = [
-      line(`This takes a permit of "${name}" from `, processName(holder.process), ', whose work may go on.'),
-      alsoFreed(await ops.semaphores.release(name, { token, preview: true, ...cli.request })),
-    ];
-    if (!(await cli.confirm('Release it?', plan, { holder }))) return;
-    const changed = await ops.semaphores.release(name, { token, ...cli.change });
-    cli.show(changed, [line(`Released a permit of "${name}" from `, processName(holder.process), '.'), alsoFreed(changed)]);
+    const who = ({ process }: Pick<Contender, 'process'>): Text => processName(process);
+    const preview = await ops.semaphores.release(name, { token, preview: true, ...cli.request });
+    const plan = [line(`This takes a permit of "${name}" from `, who(holder), ', whose work may go on.'), effectOf(preview, 'holder', who)];
+    if (!(await cli.confirm('Release it?', plan, { holder, preview }))) return;
+    const changed = await ops.semaphores.release(name, { token, ...asConfirmed(preview, cli), ...cli.change });
+    cli.show(changed, [line(`Released a permit of "${name}" from `, who(holder), '.'), effectOf(changed, 'holder', who)]);
   },
 };
 

@@ -188,7 +188,7 @@ function Terms({ elections }: { elections: readonly ElectionRow[] }) {
   );
 }
 
-function Actions({ election: { name, leader, candidates, absence } }: { election: ElectionRow }) {
+function Actions({ election: { name, leader, absence } }: { election: ElectionRow }) {
   if (absence) return <Forget kind="election" absence={absence} />;
   if (leader === null) return null;
   const dialog = () => (
@@ -199,12 +199,9 @@ function Actions({ election: { name, leader, candidates, absence } }: { election
       title={`Depose the leader of ${name}?`}
       verb="Depose the leader"
       done={`${nameOf(leader)} was deposed.`}
+      nameOf={fullNameOf}
     >
-      <p>
-        This ends the leadership of {fullNameOf(leader)}.{' '}
-        {candidates[0] ? `${fullNameOf(candidates[0])} leads next.` : 'There is no other candidate.'} The work of the old leader may go on
-        for a moment. This cannot be undone.
-      </p>
+      <p>This ends the leadership of {fullNameOf(leader)}. Its work may go on for a moment. This cannot be undone.</p>
     </HolderDialog>
   );
   return <Action label="Depose" about={`the leader of ${name}`} kind="danger" dialog={dialog} />;

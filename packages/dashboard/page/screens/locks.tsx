@@ -261,7 +261,7 @@ function Graph({ list: { contended, contendedCount } }: { list: View<'locks'> })
   );
 }
 
-function Release({ lock: { name, holding, waiters }, holder }: { lock: LockRow; holder: Contender | null }) {
+function Release({ lock: { name, holding }, holder }: { lock: LockRow; holder: Contender | null }) {
   if (holder === null) return null;
   const dialog = () => (
     <HolderDialog
@@ -270,16 +270,12 @@ function Release({ lock: { name, holding, waiters }, holder }: { lock: LockRow; 
       token={holder.token}
       title={`Release ${name}?`}
       verb="Release the lock"
-      done={holding > 1 ? `${name} was taken from ${nameOf(holder)}.` : `${name} was released.`}
+      done={holder.isReader ? `${name} was taken from ${nameOf(holder)}.` : `${name} was released.`}
+      nameOf={nameOf}
     >
       <p>
-        This takes the lock from {nameOf(holder)}, with the token {holder.token}
-        {holding > 1
-          ? `. It stays with ${count(holding - 1, 'other reader')}.`
-          : waiters[0]
-            ? `, and gives it to ${nameOf(waiters[0])}.`
-            : '.'}
-        <Detail>If the holder has changed in the meantime, nothing happens.</Detail>
+        This takes the lock from {nameOf(holder)}, with the token {holder.token}.
+        <Detail>If the holder or the effect is no longer the one shown here, nothing happens.</Detail>
       </p>
       <Notice tone="warning">The holder may keep working, so two processes could work at once. This cannot be undone.</Notice>
     </HolderDialog>

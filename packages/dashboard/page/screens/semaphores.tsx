@@ -169,6 +169,7 @@ function Release({ name, holder: { token, process } }: { name: string; holder: S
       title={`Release a permit of ${name}?`}
       verb="Release the permit"
       done={`A permit of ${name} was released.`}
+      nameOf={(one) => processName(one.process)}
     >
       <p>This takes the permit from {processName(process)}.</p>
       <Notice tone="warning">The holder may keep working, so the limit could be exceeded. This cannot be undone.</Notice>

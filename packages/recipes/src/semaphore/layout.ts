@@ -44,4 +44,9 @@ export function waiterIn({ value }: KeyValue): { readonly limit: number | undefi
   return { limit: limit === undefined ? undefined : Number(limit), isHeld: isHeld !== 'false' };
 }
 
+/** Returns the limit that applies to a waiter. It has its turn once fewer keys are ahead of it. @param stored - key of an operator's limit */
+export function limitFor(ownLimit: number, ahead: readonly KeyValue[], stored: KeyValue | undefined): number {
+  return (stored && limitIn(stored)) ?? ahead.reduce((lowest, other) => Math.min(lowest, waiterIn(other).limit ?? lowest), ownLimit);
+}
+
 export const semaphoreNeeds: RecipeNeeds = (owner) => [...folderNeeds(owner, placesRoot), ...keyNeeds(owner, limitsRoot, 'read')];

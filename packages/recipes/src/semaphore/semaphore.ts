@@ -11,7 +11,7 @@ import { Held } from '../waitlist/held.ts';
 import { askerFields, askerIn } from '../waitlist/holder.ts';
 import { lockKind, type QueueKind } from '../waitlist/kind.ts';
 import { olderWaiters, type TurnRule, type Wait } from '../waitlist/turn.ts';
-import { keysOf, limitIn, limitMax, type SemaphoreKeys, waiterIn, waiterValue } from './layout.ts';
+import { keysOf, limitFor, limitIn, limitMax, type SemaphoreKeys, waiterIn, waiterValue } from './layout.ts';
 
 export interface SemaphoreOptions extends ContendOptions, FixedTurnOptions {
   /**
@@ -186,7 +186,8 @@ class BelowLimit implements TurnRule {
 
   judge(_queues: readonly string[], [ahead = [], stored = []]: readonly (readonly KeyValue[])[]): Wait | undefined {
     const { queue, limit: limitKey } = this.#keys;
-    this.limit = this.#limitOf(ahead, stored[0]);
+    this.limit = limitFor(this.#ownLimit, ahead, stored[0]);
+    this.#warnOfLimits(ahead, stored[0]);
     if (ahead.length < this.limit) {
       if (ahead.length < this.#count) return undefined;
       // The limit was raised, so there may be more older keys than were read.
@@ -207,20 +208,17 @@ class BelowLimit implements TurnRule {
     return waiterValue(this.#ownLimit, true, this.#asker);
   }
 
-  #limitOf(ahead: readonly KeyValue[], stored: KeyValue | undefined): number {
+  #warnOfLimits(ahead: readonly KeyValue[], stored: KeyValue | undefined): void {
     const set = stored && limitIn(stored);
     if (set === 0) this.#warn('has the limit 0, so it gives no permits: raise or reset the limit with "conclave semaphores"');
-    if (set !== undefined) return set;
+    if (set !== undefined) return;
     if (stored !== undefined) this.#warn(`ignores the key ${stored.key}, which holds no limit from 0 to 1000: correct or delete it`);
-    let lowest = this.#ownLimit;
     for (const other of ahead) {
       const { limit = this.#ownLimit } = waiterIn(other);
       if (limit === this.#ownLimit) continue;
-      lowest = Math.min(lowest, limit);
       const cure = 'The lower one applies: give all callers the same limit';
       if (!this.#hasWarned) this.#warn(`has the limit ${this.#ownLimit} here, but ${limit} for ${callerOf(other)}. ${cure}`);
     }
-    return lowest;
   }
 
   #warn(problem: string): void {

@@ -14,16 +14,10 @@ import {
   type RequestOptions,
 } from '@conclave/sdk';
 import { withCaller } from '@conclave/sdk/internal';
-import { type RevisionLike, toName, toRevision } from '../core/arguments.ts';
-import { invalidArgument } from '../core/errors.ts';
 import type { ProcessInfo } from '../core/identity.ts';
-import { authorshipRules, journalRoot } from '../core/journal/journal.ts';
-import { recordedChange } from '../core/journal/recorded-change.ts';
-import type { Snapshot, Writes } from '../core/key-store.ts';
+import { journalRoot } from '../core/journal/journal.ts';
 import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/listings/listing.ts';
 import { type NameFilter, Selection } from '../core/listings/name-filter.ts';
-import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
-import { aBoolean, anything, type CallOptions, type Rules } from '../core/options.ts';
 import { presenceRootOf } from '../core/presence/presence.ts';
 import { askerIn, isReader, ownershipIn, readerValue } from './holder.ts';
 import { readerPart } from './kind.ts';
@@ -67,24 +61,6 @@ export interface Queue {
   readonly waitsFor?: string;
 }
 
-export interface RemoveOptions extends ChangeOptions {
-  /** Token of the holder that you have seen. If there is another one by now, nothing is changed. */
-  readonly token: RevisionLike;
-  /** Changes nothing, and only returns what else would be freed. Default: false. */
-  readonly preview?: boolean | undefined;
-}
-
-/** Result of removing a holder, with all else that the holder frees once it has noticed, as far as the user may read it. */
-export interface HolderRemoved extends Changed {
-  /** Set for the lock of an owner. Its `otherLocks` are freed in the same transaction. */
-  readonly owner?: string;
-  /** Other names of a lock on several. With a body, they stay taken until that has ended. */
-  readonly otherLocks: readonly string[];
-  /** First 10 other keys on the holder's lease. They are deleted with it, unless the application has supplied that lease. */
-  readonly attachedKeys: readonly string[];
-  readonly attachedKeyCount: number;
-}
-
 /** `withReleases` adds the journal of forced releases. `times` selects the locks of owners whose end is read. */
 type Query = NameFilter & { readonly withReleases?: boolean; readonly times?: 'all' | 'contended' };
 
@@ -97,16 +73,12 @@ export interface ElectionRecords {
 
 const recordsRoot = presenceRootOf('election');
 
-/** Rules for removing a holder. A missing token gets an error message of its own. */
-export const removeRules: Rules<Omit<RemoveOptions, keyof CallOptions>> = { ...authorshipRules, token: anything, preview: aBoolean };
-
 /** Sessions and other records of Conclave can have the form of a contender's key. */
 const recordName = /conclave\/(?:session$|[a-z-]+\/1\/)/;
 const valueCharactersMax = 4_096;
-const attachedKeysMax = 10;
 /** Number of reads in one transaction. Servers allow 128 by default. */
 const batchSize = 100;
-const callsMax = 64;
+export const callsMax = 64;
 /** Number of leases up to which each is asked for its keys, however few keys the store has. */
 const askedLeasesMax = 500;
 /** Number of scanned keys that cost the store as much as one call for a lease. */
@@ -162,129 +134,23 @@ export function followQueues<T>(client: Namespace, filter: Query, answer: Answer
   });
 }
 
-/** Deletes the key of the holder if it has the token. The lease of a process stays, because other keys may depend on it. */
-export async function removeHolder(
-  operator: Operator,
-  given: string,
-  action: 'release' | 'depose',
-  options: RemoveOptions,
-): Promise<HolderRemoved> {
-  const name = toName(given, 'a lock or an election');
-  if (options?.token === undefined) throw invalidArgument(`${action} needs the option token: pass that of the holder in the list`);
-  const token = toRevision(options.token, 'token');
-  const { client } = operator;
-  const { deadlineMs, signal } = options;
-  const { kvs } = await client.list(prefix(`${name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, maxCreateRevision: token });
-  const changed = (now: string): ConclaveError =>
-    new ConclaveError({ code: 'conflict', message: `${name} ${now}, so nothing was changed: list it again`, outcome: 'not-applied' });
-  // A reader holds the lock if all older keys are readers too.
-  const first = kvs[0] ?? (await client.list(prefix(`${name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, limit: 1 })).kvs[0];
-  const oldest = kvs.length > 1 && kvs.every(isReader) ? kvs.at(-1) : first;
-  if (oldest === undefined) throw changed('has no holder');
-  if (nameOf(oldest) !== name) throw changed(`has no holder, and its queue waits for the key ${oldest.key}`);
-  if (oldest.createRevision !== token) throw changed(`has the holder with the token ${oldest.createRevision}, not ${token}`);
-  const owner = ownershipIn(oldest.value)?.owner;
-  const isLock = owner !== undefined || askerIn(oldest.value) !== undefined || isReader(oldest);
-  if (action === 'depose' && isLock) throw invalidArgument(`${name} is a lock: use locks.release`, { method: 'locks.release' });
-  if (action === 'release' && !isLock && oldest.value !== '')
-    throw invalidArgument(`${name} is an election: use leaders.depose`, { method: 'leaders.depose' });
-  if (owner !== undefined) return { ...(await releaseOwner(operator, oldest, options)), owner };
-  // A holder stays the oldest key for as long as its key exists.
-  const plan = ({ keys }: Snapshot): Writes => {
-    if ((keys.get(oldest.key) as KeyValue | undefined)?.createRevision !== token)
-      throw changed(`no longer has the holder with the token ${token}`);
-    return new Map([[oldest.key, undefined]]);
-  };
-  const { places, ...others } = await freedWith(client, oldest, { deadlineMs, signal });
-  if (options.preview === true) return { revision: '0', ...others };
-  // The other places are recorded as unchanged. Deleting them would admit their waiters while the holder's body still runs.
-  const attempted = [
-    { key: oldest.key, old: oldest.value, value: null, hidden: null },
-    ...places.map((key) => ({ key, old: '', value: '', hidden: null })),
-  ];
-  const change = { subject: name, targets: [oldest.key], plan, scope: 'locks', action, ...(places.length > 0 && { attempted }) };
-  return { ...(await recordedChange(operator, change, options)), ...others };
-}
-
-/** Deletes the keys of all names of an owner's lock in one transaction, because no process would free the others. Then ends its lease. */
-async function releaseOwner(operator: Operator, holder: KeyValue, options: RemoveOptions): Promise<HolderRemoved> {
-  const { client } = operator;
-  const request = { deadlineMs: options.deadlineMs, signal: options.signal };
-  const name = nameOf(holder) as string;
-  const isPlace = (kv: KeyValue | undefined): kv is KeyValue => kv?.createRevision === holder.createRevision;
-  const refusal = (code: 'conflict' | 'permission-denied', cause: string, remedy: string): ConclaveError =>
-    new ConclaveError({ code, message: `${name} ${cause}, so nothing was changed: ${remedy}`, outcome: 'not-applied' });
-  const read = async (): Promise<KeyValue[]> => {
-    const keys = (await client.lease.timeToLive(holder.lease, { ...request, keys: true }))?.keys ?? [];
-    return (await Promise.all(keys.toSorted().map((key) => client.get(key, request)))).filter((kv) => kv !== undefined);
-  };
-  const kvs = await unlessDenied(read());
-  if (kvs === undefined)
-    throw refusal('permission-denied', 'is locked together with names that the user may not read', 'grant readwrite for all of them');
-  if (!kvs.some(({ key }) => key === holder.key)) throw refusal('conflict', 'was extended or has ended meanwhile', 'list it again');
-  const others = kvs.filter((kv) => kv.key !== holder.key && isPlace(kv));
-  const attached = kvs.filter(({ createRevision }) => createRevision !== holder.createRevision).map(({ key }) => key);
-  const freed = {
-    otherLocks: others.map((kv) => nameOf(kv) as string),
-    attachedKeys: attached.slice(0, attachedKeysMax),
-    attachedKeyCount: attached.length,
-  };
-  if (options.preview === true) return { revision: '0', ...freed };
-  const targets = [holder, ...others].map(({ key }) => key);
-  let last = holder;
-  const plan = ({ keys }: Snapshot): Writes => {
-    const now = keys.get(holder.key) as KeyValue | undefined;
-    if (!isPlace(now)) throw refusal('conflict', `no longer has the holder with the token ${holder.createRevision}`, 'list it again');
-    last = now;
-    return new Map(targets.map((key) => [key, undefined]));
-  };
-  const change = { subject: name, targets, kept: [holder.key], plan, scope: 'locks', action: 'release' };
-  const changed = await recordedChange(operator, change, options);
-  // A call that still waits revokes its own lease. A lease without keys blocks nobody, so it may also be left to expire.
-  if (ownershipIn(last.value)?.isHeld === true) await client.lease.revoke(last.lease, request).catch(() => undefined);
-  return { ...changed, ...freed };
-}
-
-/** Finds what a holder frees when it loses a key. `places` has the keys of `otherLocks`. */
-export async function freedWith(
-  client: Namespace,
-  holder: KeyValue,
-  options: RequestOptions,
-): Promise<Omit<HolderRemoved, 'revision'> & { readonly places: readonly string[] }> {
-  const { lease, createRevision: token } = holder;
-  const suffix = `/${lease.toString(16)}`;
-  const keys = lease === 0n ? [] : await keysOfLease(client, lease, options);
-  const others = keys.filter((key) => key !== holder.key).sort();
-  const contenders: KeyValue[] = [];
-  // A session can hold thousands of locks, of which a user may read only some.
-  const candidates = others.filter((one) => one.endsWith(suffix));
-  for (let at = 0; at < candidates.length; at += callsMax) {
-    const kvs = await Promise.all(candidates.slice(at, at + callsMax).map((key) => unlessDenied(client.get(key, options))));
-    for (const kv of kvs) if (kv !== undefined && nameOf(kv) !== undefined) contenders.push(kv);
-  }
-  // A lock writes the keys of all its names in one transaction.
-  const places = contenders.filter(({ createRevision }) => createRevision === token);
-  // A holder does not revoke a lease that it shares with a session or with other calls.
-  const isShared = places.length < contenders.length || others.some((key) => key.endsWith(`conclave/session${suffix}`));
-  const isRecord = (key: string): boolean => key.startsWith('conclave/') || places.some((place) => place.key === key);
-  const attached = isShared ? [] : others.filter((key) => !isRecord(key));
-  // etcd 3.4.23 tells any user the keys of all leases.
-  const read = (key: string) => unlessDenied(client.list(key, { ...options, keysOnly: true }));
-  const readable = await Promise.all(attached.slice(0, attachedKeysMax).map(read));
+/** Describes the key of a waiter. @param kind - noun in its value */
+export function contenderOf(kv: KeyValue, kind = 'lock'): Contender {
+  const { key, createRevision: token, lease, value } = kv;
+  const { process = null, askedAt = null } = askerIn(value, kind) ?? {};
+  const ownership = ownershipIn(value);
   return {
-    places: places.map(({ key }) => key),
-    otherLocks: places.map((kv) => nameOf(kv) as string),
-    attachedKeys: readable.flatMap((found) => found?.kvs[0]?.key ?? []),
-    attachedKeyCount: attached.length,
+    key,
+    token: `${token}`,
+    lease: lease.toString(16),
+    // The process that has asked first for an owner's lock does not hold it, and may be long gone.
+    process: ownership?.isHeld === true ? null : process,
+    askedAt,
+    value: kind === 'lock' && process === null && ownership === undefined && !isReader(kv) ? value.slice(0, valueCharactersMax) : '',
+    ...(isReader(kv) && { isReader: true }),
+    ...(ownership && { owner: ownership.owner }),
+    ...(ownership?.isHeld === true && { expiresAt: null }),
   };
-}
-
-/** Returns only the readable keys of contenders if the user may not read all keys of the lease. */
-async function keysOfLease(client: Namespace, lease: bigint, options: RequestOptions): Promise<readonly string[]> {
-  const keys = await unlessDenied(client.lease.timeToLive(lease, { ...options, keys: true }).then((info) => info?.keys ?? []));
-  if (keys !== undefined) return keys;
-  const { all } = await readQueues(client, options, (queues) => ({ all: queues.flatMap(({ contenders }) => contenders) }));
-  return all.filter((one) => one.lease === lease.toString(16)).map(({ key }) => key);
 }
 
 function selectionOf({ name, prefix }: NameFilter): Selection {
@@ -292,7 +158,7 @@ function selectionOf({ name, prefix }: NameFilter): Selection {
 }
 
 /** Returns the name of the queue if the key belongs to a waiter. Such a key ends with the id of its own lease, unless it is an owner's. */
-function nameOf({ key, lease, value }: KeyValue): string | undefined {
+export function nameOf({ key, lease, value }: KeyValue): string | undefined {
   const suffix = `/${lease.toString(16)}`;
   if (lease === 0n) return undefined;
   if (!key.endsWith(suffix)) return mayBeOwners(key) && ownershipIn(value) !== undefined ? key.slice(0, key.lastIndexOf('/')) : undefined;
@@ -307,7 +173,7 @@ function mayBeOwners(key: string): boolean {
 }
 
 /** Returns undefined if the user lacks the permission for the call. */
-async function unlessDenied<T>(call: Promise<T>): Promise<T | undefined> {
+export async function unlessDenied<T>(call: Promise<T>): Promise<T | undefined> {
   try {
     return await call;
   } catch (error) {
@@ -391,23 +257,9 @@ class Queues {
     }
     const name = kv && nameOf(kv);
     if (kv === undefined || name === undefined || name !== (this.#name ?? name)) return this.#entries.delete(key);
-    const { createRevision: token, lease, value } = kv;
-    const { process = null, askedAt = null } = askerIn(value) ?? {};
-    const ownership = ownershipIn(value);
-    const contender: Contender = {
-      key,
-      token: `${token}`,
-      lease: lease.toString(16),
-      // The process that has asked first for an owner's lock does not hold it, and may be long gone.
-      process: ownership?.isHeld === true ? null : process,
-      askedAt,
-      value: process === null && ownership === undefined && !isReader(kv) ? value.slice(0, valueCharactersMax) : '',
-      ...(isReader(kv) && { isReader: true }),
-      ...(ownership && { owner: ownership.owner }),
-      ...(ownership?.isHeld === true && { expiresAt: null }),
-    };
-    if (ownership?.isHeld === true) this.#timed.set(contender, { lease, modRevision: kv.modRevision });
-    this.#entries.set(key, { name, token, contender });
+    const contender = contenderOf(kv);
+    if (contender.expiresAt === null) this.#timed.set(contender, { lease: kv.lease, modRevision: kv.modRevision });
+    this.#entries.set(key, { name, token: kv.createRevision, contender });
     return true;
   }
 

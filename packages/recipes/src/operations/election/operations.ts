@@ -1,4 +1,4 @@
-import type { Feed } from '@conclave/sdk';
+import type { Feed, KeyValue } from '@conclave/sdk';
 import { toName } from '../../core/arguments.ts';
 import type { Listing } from '../../core/listings/listing.ts';
 import { filterRules, type NameFilter } from '../../core/listings/name-filter.ts';
@@ -7,17 +7,15 @@ import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { hasNamedCandidate, markOf, processOfCandidate } from '../../election/candidate-keys.ts';
 import {
   type Contender,
+  contenderOf,
   type ElectionRecords,
   followQueues,
-  type HolderRemoved,
   holdersIn,
   isOfLock,
   type Queue,
-  type RemoveOptions,
   readQueues,
-  removeHolder,
-  removeRules,
 } from '../../waitlist/queues.ts';
+import { type HolderRemoved, queueRemoval, type RemoveOptions, removeHolder, removeRules } from '../../waitlist/removal.ts';
 import { type Absences, absencesIn, type ForgetOptions, forget, forgetTable } from '../core/absence.ts';
 
 /** Election with at least one candidate. */
@@ -85,7 +83,12 @@ export class LeaderOperations {
    * @throws ConclaveError `conflict` if the leader no longer has the token, `permission-denied`, …
    */
   async depose(name: string, options: RemoveOptions): Promise<HolderRemoved> {
-    return await removeHolder(this.#operator, name, 'depose', deposeTable.check(options));
+    const checked = deposeTable.check(options);
+    const { client } = this.#operator;
+    const query = { name: toName(name, 'an election'), deadlineMs: checked.deadlineMs, signal: checked.signal };
+    const { kvs } = await readQueues(client, query, (_, records) => records);
+    const describe = (kv: KeyValue): Contender => withProcess(kvs, query.name, contenderOf(kv));
+    return await removeHolder(this.#operator, queueRemoval(client, [query.name], 'depose', describe), checked);
   }
 
   /**
@@ -123,8 +126,12 @@ export function electionsIn(queues: readonly Queue[], records: ElectionRecords['
     .map((queue): ElectionInfo => {
       const { name, contenders, blockedBy } = queue;
       const kind = contenders.some(({ value }) => value !== '') || hasNamedCandidate(records, queue) ? 'election' : 'unknown';
-      const all = contenders.map((one) => ({ ...one, process: processOfCandidate(records, name, one) ?? null }));
+      const all = contenders.map((one) => withProcess(records, name, one));
       const candidates = all.splice(holdersIn(queue).length);
       return { name, kind, leader: all[0] ?? null, candidates, blockedBy };
     });
+}
+
+function withProcess(records: ElectionRecords['kvs'], name: string, candidate: Contender): Contender {
+  return { ...candidate, process: processOfCandidate(records, name, candidate) ?? null };
 }

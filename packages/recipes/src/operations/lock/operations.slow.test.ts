@@ -26,7 +26,7 @@ onEveryTarget('operations on locks and elections', (target) => {
     const locking = lock(cart, ['a', 'b'], async ({ token, key }) => {
       await cart.put('progress', '', { lease: BigInt(`0x${key.split('/').at(-1)}`) });
       const others = { otherLocks: ['a'], attachedKeys: ['progress'], attachedKeyCount: 1 };
-      expect(await ops.locks.release('b', { token, preview: true })).toEqual({ revision: '0', ...others });
+      expect(await ops.locks.release('b', { token, preview: true })).toMatchObject({ revision: '0', ...others });
       expect((await ops.locks.list()).locks).toHaveLength(2);
       expect(await ops.locks.release('b', { token })).toMatchObject(others);
       expect((await ops.locks.list()).locks).toMatchObject([{ name: 'a' }]);

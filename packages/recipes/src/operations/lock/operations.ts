@@ -1,4 +1,5 @@
 import type { Feed } from '@conclave/sdk';
+import { toName } from '../../core/arguments.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import type { Listing } from '../../core/listings/listing.ts';
 import { filterRules, type NameFilter } from '../../core/listings/name-filter.ts';
@@ -7,19 +8,8 @@ import { type CallOptions, OptionTable } from '../../core/options.ts';
 import { hasNamedCandidate } from '../../election/candidate-keys.ts';
 import { ownershipIn } from '../../waitlist/holder.ts';
 import { readerPart } from '../../waitlist/kind.ts';
-import {
-  type Contender,
-  type ElectionRecords,
-  followQueues,
-  type HolderRemoved,
-  holdersIn,
-  isOfLock,
-  type Queue,
-  type RemoveOptions,
-  readQueues,
-  removeHolder,
-  removeRules,
-} from '../../waitlist/queues.ts';
+import { type Contender, type ElectionRecords, followQueues, holdersIn, isOfLock, type Queue, readQueues } from '../../waitlist/queues.ts';
+import { type HolderRemoved, queueRemoval, type RemoveOptions, removeHolder, removeRules } from '../../waitlist/removal.ts';
 import { type DeadlockStep, deadlocksIn } from './deadlocks.ts';
 
 /** Lock that is held or waited for. */
@@ -113,13 +103,17 @@ export class LockOperations {
 
   /**
    * Takes a lock from its holder, so that the next waiter gets it. The signal of the holder aborts with `lock-lost`, but its work
-   * may go on: a holder in Go is not told at all. The holder of a lock on several names loses all of them. An owner is not told,
-   * and all names of its lock are freed in one transaction, which needs the permission for each.
+   * may go on: a holder in Go is not told at all. The holder of a lock on several names keeps the others until its work has
+   * ended, unless you pass them too. An owner is not told, and all names of its lock are freed at once, which needs the permission for each.
    *
-   * @throws ConclaveError `conflict` if the holder no longer has the token, `permission-denied`, …
+   * @param name - a name, or several names of one holder
+   * @throws ConclaveError `conflict` if the holder no longer has the token or the effect is not `ifValue`, `permission-denied`, …
    */
-  async release(name: string, options: RemoveOptions): Promise<HolderRemoved> {
-    return await removeHolder(this.#operator, name, 'release', releaseTable.check(options));
+  async release(name: string | readonly string[], options: RemoveOptions): Promise<HolderRemoved> {
+    const checked = releaseTable.check(options);
+    const [first, ...rest] = [name].flat();
+    const names = [toName(first as string, 'a lock'), ...rest.map((one) => toName(one, 'a lock'))] as const;
+    return await removeHolder(this.#operator, queueRemoval(this.#operator.client, names, 'release'), checked);
   }
 }
 

@@ -1,19 +1,19 @@
-import { ConclaveError, type Feed, type KeyValue, prefix } from '@conclave/sdk';
+import { ConclaveError, type Feed, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
 import { type RevisionLike, toName, toRevision } from '../../core/arguments.ts';
-import { invalidArgument } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import { valueChange } from '../../core/journal/edit-summary.ts';
 import type { ChangeSource } from '../../core/journal/history.ts';
 import { authorshipRules } from '../../core/journal/journal.ts';
-import { type RecordedSwap, recordedChange, recordedUndo } from '../../core/journal/recorded-change.ts';
+import { recordedChange, recordedUndo } from '../../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../../core/key-store.ts';
 import type { Listing, ListQuery, Problem } from '../../core/listings/listing.ts';
 import { NamedList, type NameFilter, type Selection } from '../../core/listings/name-filter.ts';
 import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
 import { aRevision, assertValue, type CallOptions, wholeNumber } from '../../core/options.ts';
-import { keysOf, limitIn, limitMax, limitsRoot, nameIn, placesRoot, waiterIn } from '../../semaphore/layout.ts';
+import { keysOf, limitFor, limitIn, limitMax, limitsRoot, nameIn, placesRoot, waiterIn } from '../../semaphore/layout.ts';
 import { askerIn } from '../../waitlist/holder.ts';
-import { freedWith, type HolderRemoved, type RemoveOptions, removeRules } from '../../waitlist/queues.ts';
+import { contenderOf } from '../../waitlist/queues.ts';
+import { conflictOf, type HolderRemoved, type Removal, type RemoveOptions, removeHolder, removeRules } from '../../waitlist/removal.ts';
 
 /** Holder or waiter of a semaphore. */
 export interface SemaphoreCaller {
@@ -136,28 +136,12 @@ export class SemaphoreOperations {
    */
   async release(name: string, options: RemoveOptions): Promise<HolderRemoved> {
     const checked = releaseTable.check(options);
-    const validName = toName(name, 'a semaphore');
-    if (checked.token === undefined) throw invalidArgument('release needs the option token: pass that of the holder in the list');
-    const token = toRevision(checked.token, 'token');
-    const { deadlineMs, signal } = checked;
-    const created = { minCreateRevision: token, maxCreateRevision: token };
-    const { kvs } = await this.#operator.client.list(prefix(`${keysOf(validName).queue}/`), { deadlineMs, signal, ...created });
-    const message = `no holder of the semaphore ${validName} has the token ${token}, so nothing was changed: list it again`;
-    const conflict = new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
-    const [holder] = kvs;
-    if (holder === undefined || !waiterIn(holder).isHeld) throw conflict;
-    const plan = ({ keys }: Snapshot): Writes => {
-      if ((keys.get(holder.key) as KeyValue | undefined)?.createRevision !== token) throw conflict;
-      return new Map([[holder.key, undefined]]);
-    };
-    const { places: _, ...others } = await freedWith(this.#operator.client, holder, { deadlineMs, signal });
-    if (checked.preview === true) return { revision: '0', ...others };
-    return { ...(await this.#change(validName, { action: 'release', targets: [holder.key], plan }, checked)), ...others };
+    return await removeHolder(this.#operator, permitRemoval(this.#operator.client, toName(name, 'a semaphore')), checked);
   }
 
   #writeLimit(given: string, value: string | undefined, options: SemaphoreLimitOptions): Promise<Changed> {
     const name = toName(given, 'a semaphore');
-    const { limit } = keysOf(name);
+    const { limit, scope } = keysOf(name);
     const { ifRevision, ...checked } = limitTable.check(options);
     const seen = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision', 0n);
     const plan = ({ keys }: Snapshot): Writes => {
@@ -167,12 +151,46 @@ export class SemaphoreOperations {
       const message = `the limit of the semaphore "${name}" was ${stored ? 'set' : 'reset'} since, so nothing was written: list it again`;
       throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
     };
-    return this.#change(name, { action: value === undefined ? 'reset' : 'set', targets: [limit], plan }, checked);
+    const action = value === undefined ? 'reset' : 'set';
+    return recordedChange(this.#operator, { action, targets: [limit], plan, subject: `the semaphore "${name}"`, scope }, checked);
   }
+}
 
-  #change(name: string, swap: Pick<RecordedSwap, 'action' | 'targets' | 'plan'>, options: ChangeOptions): Promise<Changed> {
-    return recordedChange(this.#operator, { ...swap, subject: `the semaphore "${name}"`, scope: keysOf(name).scope }, options);
-  }
+function permitRemoval(client: Namespace, name: string): Removal {
+  const { queue, limit, scope } = keysOf(name);
+  const places = prefix(`${queue}/`);
+  return {
+    names: [name],
+    action: 'release',
+    scope,
+    async holderOf(token, request) {
+      const [holder] = (await client.list(places, { ...request, minCreateRevision: token, maxCreateRevision: token })).kvs;
+      if (holder === undefined || !waiterIn(holder).isHeld)
+        throw conflictOf(`the semaphore ${name}`, `has no holder with the token ${token}`);
+      return holder;
+    },
+    async foresee([holder], _, request) {
+      const { kvs, revision } = await client.list(places, { ...request, sort: { by: 'createRevision' } });
+      const stored = await client.get(limit, { ...request, revision });
+      const waitingIn = (all: readonly KeyValue[]): KeyValue[] => {
+        const waits = (kv: KeyValue, at: number): boolean =>
+          !waiterIn(kv).isHeld && at >= limitFor(waiterIn(kv).limit ?? 1, all.slice(0, at), stored);
+        const first = all.findIndex(waits);
+        return first < 0 ? [] : all.slice(first);
+      };
+      const after = kvs.filter(({ key }) => key !== holder.key);
+      const waiting = waitingIn(after);
+      const admitted = waitingIn(kvs).filter((kv) => !waiterIn(kv).isHeld && !waiting.includes(kv));
+      return {
+        holder: contenderOf(holder, 'semaphore'),
+        next: admitted.map((kv) => ({ ...contenderOf(kv, 'semaphore'), name })),
+        blocked: [],
+        revision,
+        decisive: [...(stored ? [stored] : []), ...after.slice(0, after.length - waiting.length + 1).reverse()],
+        open: waiting.length === 0 ? [limit, `${queue}/`] : [limit],
+      };
+    },
+  };
 }
 
 export function semaphoreQuery(selection: Selection): ListQuery<Pick<SemaphoreList, 'semaphores'>> {
