@@ -17,7 +17,19 @@ export {
   typeOf,
   within,
 } from '@conclave/wire';
-export { decodeText, isLoopback, passwordsIn, textEncodingOf, withoutLogin, withoutPasswords } from '@conclave/wire/internal/text';
+export {
+  count,
+  decodeText,
+  grouped,
+  isLoopback,
+  passwordsIn,
+  processName,
+  shellWord,
+  size,
+  textEncodingOf,
+  withoutLogin,
+  withoutPasswords,
+} from '@conclave/wire/internal/text';
 export { retry } from './call/retry.ts';
 export { connectOptions } from './call-options.ts';
 export type { ClientContext, StartSpan, WorkSpan } from './client-context.ts';

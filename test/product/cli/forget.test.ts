@@ -50,5 +50,5 @@ test('the doctor exits with 0 beside a standby that has waited for a lock for lo
   }
   const { code, stdout } = await inProcess(['doctor'], { url }).ended;
   expect(code).toBe(0);
-  expect(stdout).toMatch(/notice: A process has waited for the lock report.*shop \(active, pid 7\) holds it/s);
+  expect(stdout).toMatch(/notice: A process has waited for the lock report.*shop on active, pid 7 holds it/s);
 });

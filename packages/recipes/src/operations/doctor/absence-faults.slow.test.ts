@@ -423,7 +423,7 @@ test('a job is overdue after a death and after a clean stop, and all cures name 
     'job-overdue: conclave forget job dead',
     'job-overdue: conclave forget job stopped',
   ]);
-  expect(findings[2]?.evidence).toContainEqual(expect.stringContaining('shop (web-1, pid 1), closed the schedule'));
+  expect(findings[2]?.evidence).toContainEqual(expect.stringContaining('shop on web-1, pid 1, closed the schedule'));
 });
 
 test('a drain and the removal of a job succeed with a warning if their write of the record fails', async () => {

@@ -1,11 +1,12 @@
 /** Findings about services, schedules, shards and elections that should have a process, and have none. */
 
+import { count, grouped, processName } from '@conclave/sdk/internal';
 import type { Absence, Absences } from '../core/absence.ts';
 import type { JobList } from '../jobs/operations.ts';
 import type { ServiceList } from '../services/operations.ts';
 import type { ServiceInfo } from '../services/service-list.ts';
 import type { ShardGroupInfo, ShardGroupList } from '../shards/operations.ts';
-import { commandLine, counted, type Examination, type Fault, forgetLine, grouped, processOf } from './finding.ts';
+import { commandLine, type Examination, type Fault, forgetLine } from './finding.ts';
 
 /** Codes of the faults that a lost lease or a hand-over causes for a moment. They count only if they last. */
 export const absenceCodes: ReadonlySet<string> = new Set([
@@ -104,10 +105,10 @@ function unownedFault({ name, unowned, listed, members }: ShardGroupInfo): Fault
       code: 'shards-without-owner',
       severity: 'critical',
       subject: name,
-      title: `${grouped(unowned)} of ${counted(listed, 'item')} of the group ${name} ${unowned === 1 ? 'has' : 'have'} no owner`,
+      title: `${grouped(unowned)} of ${count(listed, 'item')} of the group ${name} ${unowned === 1 ? 'has' : 'have'} no owner`,
       evidence: [
-        `the group has ${counted(members.length, 'member')}`,
-        `${processOf(oldest.process)} is the oldest, and should assign the items`,
+        `the group has ${count(members.length, 'member')}`,
+        `${processName(oldest.process)} is the oldest, and should assign the items`,
       ],
       cure: 'Read the warnings of the oldest member, and restart it. If it has died, the next one takes over when its lease expires.',
       command: commandLine('shards', [name]),
@@ -124,7 +125,7 @@ function evidenceOf(absence: Absence, noun: string): string[] {
 }
 
 function lastStartOf({ at, process }: Absence): string {
-  return `the last to start was ${processOf(process)}${at === null ? '' : `, at ${at}`}`;
+  return `the last to start was ${processName(process)}${at === null ? '' : `, at ${at}`}`;
 }
 
 function cureOf(start: string, kind: string, { name }: Absence): string {
@@ -143,8 +144,8 @@ function extended(
   const more = examination.summary === 'none' ? noun : `more ${noun}`;
   const facts = [
     examination.summary !== 'none' && examination.summary,
-    died > 0 && `${counted(died, more)} died`,
-    absent.length > died && `${counted(absent.length - died, more)} stopped`,
+    died > 0 && `${count(died, more)} died`,
+    absent.length > died && `${count(absent.length - died, more)} stopped`,
   ];
   const blind = unrecorded.length === 0 ? '' : `; would not notice the death of ${names} (older role)`;
   const denial = recordsDenied && {

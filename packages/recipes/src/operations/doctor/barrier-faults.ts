@@ -1,8 +1,9 @@
 import type { KeyValue } from '@conclave/sdk';
+import { count, grouped } from '@conclave/sdk/internal';
 import { barrierKeys, barrierRoot, describeParticipant, isWaiting, memberIn, passedIn } from '../../barrier/layout.ts';
 import type { BarrierInfo, BarrierList } from '../barrier/operations.ts';
 import { entriesBelow } from '../core/named-keys.ts';
-import { commandLine, counted, type Examination, type Fault, grouped, isLongAgo, type LongWait, longWait, summaryOf } from './finding.ts';
+import { commandLine, type Examination, type Fault, isLongAgo, type LongWait, longWait, summaryOf } from './finding.ts';
 
 /** @param kvs - keys of the list, which have the times of the arrivals */
 export function examineBarriers(list: Pick<BarrierList, 'barriers' | 'hasMore'>, now: number, kvs: readonly KeyValue[]): Examination {
@@ -10,10 +11,7 @@ export function examineBarriers(list: Pick<BarrierList, 'barriers' | 'hasMore'>,
   const latches = list.barriers.filter(({ kind }) => kind === 'latch');
   const { entries } = entriesBelow(barrierRoot, kvs, (name, own) => ({ name, at: firstArrivalOf(name, own) }));
   const arrivals = new Map(entries.map(({ name, at }) => [name, at]));
-  const facts = [
-    barriers.length > 0 && counted(barriers.length, 'barrier'),
-    latches.length > 0 && counted(latches.length, 'latch', 'latches'),
-  ];
+  const facts = [barriers.length > 0 && count(barriers.length, 'barrier'), latches.length > 0 && count(latches.length, 'latch', 'latches')];
   const faults: Fault[] = [];
   const longWaits: LongWait[] = [];
   for (const barrier of barriers) {
@@ -46,7 +44,7 @@ function longWaitOf(barrier: BarrierInfo, firstArrival: string | null): LongWait
     title: `A process has waited at the barrier ${name} for ${longWait}`,
     evidence: [
       `${grouped(arrived)} of ${grouped(needed ?? 0)} have arrived, the first at ${firstArrival}`,
-      ...(missing > 0 ? [`${counted(missing, 'participant has', 'participants have')} died or never joined`] : []),
+      ...(missing > 0 ? [`${count(missing, 'participant has', 'participants have')} died or never joined`] : []),
       ...participants.filter(({ state }) => state === 'working').map((one) => `${describeParticipant(one)} has joined, but not arrived`),
     ],
     cure: 'Start the participants that are missing, and restart those that hang.',
@@ -70,7 +68,7 @@ function latchFault({ name, needed, arrived, lost, participants }: BarrierInfo):
       code: 'latch-participant-lost',
       severity: 'warning',
       subject: name,
-      title: `The latch ${name} has lost ${counted(lost, 'participant')}, and cannot open`,
+      title: `The latch ${name} has lost ${count(lost, 'participant')}, and cannot open`,
       evidence: [`${grouped(arrived)} of ${needed} are done`, ...gone.map((one) => `${describeParticipant(one)} joined, and is gone`)],
       cure: 'Start the participant again. If its work is done or not needed, count it down. If the run is over, use conclave barriers remove.',
       command: commandLine('barriers count-down', [name, gone[0]?.participant ?? '']),

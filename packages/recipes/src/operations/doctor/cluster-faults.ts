@@ -1,6 +1,7 @@
+import { count, size } from '@conclave/sdk/internal';
 import { isHeldUp, isServing } from '../cluster/machines.ts';
 import { type ClusterStatus, isAtFault, type MemberInfo, majorityOf } from '../cluster/status.ts';
-import { commandLine, counted, type Examination, type Fault } from './finding.ts';
+import { commandLine, type Examination, type Fault } from './finding.ts';
 import { serveFacts, serveFaults } from './serve-faults.ts';
 
 const dayMs = 86_400_000;
@@ -28,7 +29,7 @@ export function examineCluster(status: ClusterStatus): Examination {
     return { faults: [...outageFaults(status), ...serveFaults(status)], summary: [summary, ...serveFacts(status)].join(', ') };
   }
   const leading = members.find(({ id }) => id === leader);
-  const facts = [counted(members.length, 'member')];
+  const facts = [count(members.length, 'member')];
   if (outage === 'no-leader') facts.push('no leader');
   else if (leader !== null) facts.push(`led by ${leading === undefined ? leader : nameOf(leading)}`);
   // Not a finding: scripts ask the doctor between the steps of an upgrade.
@@ -97,7 +98,7 @@ function outageFaults(status: ClusterStatus): Fault[] {
     const answering = voters.filter(({ isReachable }) => isReachable).length;
     const majority = majorityOf(members);
     if (isSynced)
-      evidence.unshift(`answers came from ${answering} of ${counted(voters.length, 'voting member')}, and a leader needs ${majority}`);
+      evidence.unshift(`answers came from ${answering} of ${count(voters.length, 'voting member')}, and a leader needs ${majority}`);
     const restore = isServe(status)
       ? 'stop all machines, and make a new cluster on one of them from its data or a backup, with conclave serve restore. Acknowledged writes may be lost'
       : 'restore a new cluster from a survivor or a backup, with conclave-server restore';
@@ -155,7 +156,7 @@ function memberFaults(member: MemberInfo, status: ClusterStatus): Fault[] {
   const isLearner = member.role === 'learner';
   const working = members.filter((one) => one.role !== 'learner' && (one.error === null || !isAtFault(one))).length;
   const spare = working - majorityOf(members);
-  const margin = spare > 0 ? `the cluster survives ${counted(spare, 'more failure')}` : 'one more failure stops the cluster';
+  const margin = spare > 0 ? `the cluster survives ${count(spare, 'more failure')}` : 'one more failure stops the cluster';
   const evidence = [member.error ?? '', ...(isLearner || spare < 0 ? [] : [margin])];
   const fault = { severity: isLearner || spare > 0 ? 'warning' : 'critical', subject: name, evidence, command: 'conclave status' } as const;
   const canRemove = outage !== 'no-leader';
@@ -197,7 +198,7 @@ function memberFaults(member: MemberInfo, status: ClusterStatus): Fault[] {
   }
   const cure = 'A member that has just started catches up by itself. If the lag stays, check its disk, its load and its network.';
   const behind = member.error === null ? [] : evidence;
-  if ((member.lag ?? 0) > 0) behind.push(`it has yet to apply ${counted(member.lag ?? 0, 'entry', 'entries')} of the leader`);
+  if ((member.lag ?? 0) > 0) behind.push(`it has yet to apply ${count(member.lag ?? 0, 'entry', 'entries')} of the leader`);
   return [{ ...fault, code: 'member-behind', severity: 'warning', title: `The member ${name} is behind`, evidence: behind, cure }];
 }
 
@@ -220,7 +221,7 @@ function quotaFaults(status: ClusterStatus): Fault[] {
   const upkeep = isServe(status)
     ? 'The cluster compacts its history after an hour, and defragments by itself. To get room sooner, do both now.'
     : 'Compact and defragment.';
-  const history = compactRevision === null ? [] : [`the history has ${counted(Number(revision) - Number(compactRevision), 'revision')}`];
+  const history = compactRevision === null ? [] : [`the history has ${count(Number(revision) - Number(compactRevision), 'revision')}`];
   return [
     {
       code: 'quota-near',
@@ -248,7 +249,7 @@ function historyFaults({ compactRevision, revision, members, alarms }: ClusterSt
       severity: 'warning',
       subject: null,
       title: wasCompacted ? 'The history is filling the quota' : 'The history was never compacted, and grows with each write',
-      evidence: [`${wasCompacted ? 'the last' : 'all'} ${counted(kept, 'revision')} are kept`, sizeOf(member)],
+      evidence: [`${wasCompacted ? 'the last' : 'all'} ${count(kept, 'revision')} are kept`, sizeOf(member)],
       cure: `Start the members with --auto-compaction-retention 1h. If they have that flag, shorten its time, or raise the quota. ${fittingRetention} A compaction by hand helps only for a while.`,
       command: 'conclave compact --keep 1000',
     },
@@ -293,7 +294,7 @@ function certificateFaults({ members, certificates, checkedAt }: ClusterStatus):
   return [...ofMembers, ...others].flatMap(({ subject, title, expiresAt, cure }): Fault[] => {
     const days = (Date.parse(expiresAt ?? '') - Date.parse(checkedAt)) / dayMs;
     if (!(days <= certificateWarning)) return [];
-    const when = days < 0 ? 'has expired' : days < 1 ? 'expires within a day' : `expires in ${counted(Math.round(days), 'day')}`;
+    const when = days < 0 ? 'has expired' : days < 1 ? 'expires within a day' : `expires in ${count(Math.round(days), 'day')}`;
     const severity = days <= certificateCritical ? 'critical' : 'warning';
     const evidence = [`new connections fail from ${expiresAt} on`];
     return [
@@ -321,11 +322,6 @@ function stateOf(member: MemberInfo): string {
 
 function sizeOf(member: MemberInfo): string {
   const quota = quotaOf(member);
-  const limit = quota === null ? '' : `, and ${member.quotaBytes === null ? 'an assumed' : 'a'} quota of ${bytes(quota)}`;
-  return `${nameOf(member)} has a file of ${bytes(member.sizeBytes ?? 0)}, with ${bytes(member.sizeInUseBytes ?? 0)} in use${limit}`;
-}
-
-function bytes(count: number): string {
-  const power = Math.min(3, Math.max(1, Math.floor(Math.log2(count || 1) / 10)));
-  return `${Number((count / 1_024 ** power).toFixed(1))} ${['KiB', 'MiB', 'GiB'][power - 1]}`;
+  const limit = quota === null ? '' : `, and ${member.quotaBytes === null ? 'an assumed' : 'a'} quota of ${size(quota)}`;
+  return `${nameOf(member)} has a file of ${size(member.sizeBytes ?? 0)}, with ${size(member.sizeInUseBytes ?? 0)} in use${limit}`;
 }

@@ -1,10 +1,11 @@
 import type { Namespace } from '@conclave/sdk';
+import { count, grouped } from '@conclave/sdk/internal';
 import type { ListQuery } from '../../core/listings/listing.ts';
 import type { Selection } from '../../core/listings/name-filter.ts';
 import { valueMax } from '../../counter/layout.ts';
 import { type CounterInfo, type CounterList, counterQuery } from '../counter/operations.ts';
 import { type RateLimitInfo, type RateLimitList, rateLimitQuery } from '../rate-limit/operations.ts';
-import { commandLine, counted, type Examination, type Fault, grouped, summaryOf } from './finding.ts';
+import { commandLine, type Examination, type Fault, summaryOf } from './finding.ts';
 
 /** Counters, ids and rate limits, which share an area as they share a screen. */
 type Counts = Pick<CounterList, 'counters' | 'ids' | 'hasMore'> & Pick<RateLimitList, 'rateLimits'>;
@@ -30,9 +31,9 @@ export function countsQuery(selection: Selection, client: Namespace): ListQuery<
 
 export function examineCounters({ counters, ids, rateLimits, hasMore }: Counts): Examination {
   const facts = [
-    counters.length > 0 && counted(counters.length, 'counter'),
-    ids.length > 0 && counted(ids.length, 'id sequence'),
-    rateLimits.length > 0 && counted(rateLimits.length, 'rate limit'),
+    counters.length > 0 && count(counters.length, 'counter'),
+    ids.length > 0 && count(ids.length, 'id sequence'),
+    rateLimits.length > 0 && count(rateLimits.length, 'rate limit'),
   ];
   return {
     faults: [...counters.filter(isNearEnd).map(counterFault), ...ids.filter(isNearEnd).map(idsFault), ...rateLimits.flatMap(debtFault)],

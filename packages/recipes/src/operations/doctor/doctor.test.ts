@@ -263,7 +263,7 @@ describe('the recipes', () => {
       ['warning', 'setting-refused', 'cart', `conclave changes undo ${revision}`],
       ['warning', 'flag-invalid', 'shop', 'conclave flags undo shop broken'],
     ]);
-    expect(findings[0]?.evidence).toContainEqual(expect.stringMatching(/^cart \(web-1, pid 7\) waits for b since .*, held by billing/));
+    expect(findings[0]?.evidence).toContainEqual(expect.stringMatching(/^cart on web-1, pid 7 waits for b since .*, held by billing/));
     expect(findings[4]?.evidence[0]).toContain('no database');
     expect(findings[6]?.evidence[0]).toMatch(/^limit: /);
     expect(latest?.findings).toEqual(findings);

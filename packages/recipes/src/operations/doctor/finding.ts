@@ -1,4 +1,4 @@
-import type { ProcessInfo } from '../../core/identity.ts';
+import { count, shellWord } from '@conclave/sdk/internal';
 import type { Listing, Problem } from '../../core/listings/listing.ts';
 
 /**
@@ -111,7 +111,7 @@ const listCommands: Readonly<Record<Area, string>> = {
 };
 
 export function checkOf(area: Area, { faults, longWaits = [], summary: content, gap, readable, isTimedOut }: Examination): Check {
-  const summary = longWaits.length === 0 ? content : `${content}; ${counted(longWaits.length, 'wait')} of ${longWait}`;
+  const summary = longWaits.length === 0 ? content : `${content}; ${count(longWaits.length, 'wait')} of ${longWait}`;
   if (gap === undefined) return { area, state: faults.length > 0 ? 'failed' : 'passed', summary };
   const denial = readable === undefined ? {} : { readable, ...(summary !== '' && { visible: summary }) };
   const causes = { ...denial, ...(isTimedOut && { isTimedOut }) };
@@ -185,19 +185,12 @@ export function withProblems(
 /** Returns a line for a shell, or null if an argument cannot be typed. */
 export function commandLine(verb: string, names: readonly string[], options: readonly string[] = []): string | null {
   const words = names.some((name) => name.startsWith('-')) ? [...options, '--', ...names] : [...names, ...options];
-  return words.some((word) => /[\0\ufffd]/.test(word)) ? null : ['conclave', verb, ...words.map(quoted)].join(' ');
+  return words.some((word) => /[\0\ufffd]/.test(word)) ? null : ['conclave', verb, ...words.map(shellWord)].join(' ');
 }
 
 /** Returns the command that forgets an entry, for the text of a fix. */
 export function forgetLine(kind: string, name: string): string {
   return commandLine(`forget ${kind}`, [name]) ?? `conclave forget ${kind}, with its name`;
-}
-
-function quoted(word: string): string {
-  if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
-  if (!/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
-  const escaped = (text: string): string => Buffer.from(text).toString('hex').replace(/../g, '\\x$&');
-  return `$'${word.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}'\\]/gu, escaped)}'`;
 }
 
 /** Returns whether a wait that began at this time is reported. The time comes from the clock of another process. */
@@ -209,21 +202,7 @@ export function sinceOf({ askedAt }: { readonly askedAt: string | null }): strin
   return askedAt === null ? '' : ` since ${askedAt}`;
 }
 
-export function processOf(process: ProcessInfo | null): string {
-  return process === null ? 'an unknown process' : `${process.application} (${process.host}, pid ${process.pid})`;
-}
-
 /** Joins the facts of an area whose list ends after 1,000 names. */
 export function summaryOf(facts: readonly (string | false)[], hasMore: boolean): string {
   return [...facts, hasMore && 'only the first 1,000 of each kind were examined'].filter(Boolean).join(', ') || 'none';
-}
-
-/** Returns a number with its noun, such as `1 job` or `2 jobs`. */
-export function counted(count: number, noun: string, plural = `${noun}s`): string {
-  return `${grouped(count)} ${count === 1 ? noun : plural}`;
-}
-
-/** Separates thousands. `toLocaleString` takes up to 100 ms to load its data. */
-export function grouped(count: number): string {
-  return `${count}`.replace(/\B(?=(\d{3})+$)/g, ',');
 }

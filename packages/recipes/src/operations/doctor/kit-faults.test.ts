@@ -41,7 +41,7 @@ test('a feed reports long waits after five minutes without any write, and says w
   expect(notices.map(({ code }) => code)).toEqual(['lock-slow', 'semaphore-slow']);
   expect(fed.values.at(-1)).toMatchObject({ findings, notices });
   const [ofLock, ofSemaphore, ofBarrier] = [...notices, ...findings].map(({ evidence }) => evidence.join('\n'));
-  expect(ofLock).toContain('shop (web-2, pid 7) holds it');
+  expect(ofLock).toContain('shop on web-2, pid 7 holds it');
   expect(ofSemaphore).toContain('the callers ask for the limits 1 and 2');
   expect(ofBarrier).toContain('1 participant has died or never joined\n"us" (shop on web-2, pid 7) has joined, but not arrived');
 });

@@ -1,8 +1,9 @@
 /** Findings about services, schedules, groups and elections that have lost some of their processes, or lose them again and again. */
 
+import { count, grouped, processName } from '@conclave/sdk/internal';
 import { type Loss, summaryMs } from '../../core/presence/deaths.ts';
 import type { Absences } from '../core/absence.ts';
-import { commandLine, counted, type Examination, type Fault, grouped, type LongWait, processOf } from './finding.ts';
+import { commandLine, type Examination, type Fault, type LongWait } from './finding.ts';
 
 /** Words for an entry and for its processes, by area. */
 const words = {
@@ -67,7 +68,7 @@ function noticeOf(loss: Loss, area: LossArea): LongWait {
     subject: name,
     title: `The ${noun} ${name} has lost ${grouped(missing)} of ${grouped(missing + running)} ${processes}`,
     evidence: evidenceOf(loss, area).slice(0, missing),
-    cure: `Read the logs, and restart what hangs. Otherwise start ${counted(missing, 'replacement')}. A process that is ended on purpose should close its client first.`,
+    cure: `Read the logs, and restart what hangs. Otherwise start ${count(missing, 'replacement')}. A process that is ended on purpose should close its client first.`,
     command: commandLine(area, [name]),
   };
 }
@@ -77,5 +78,7 @@ function evidenceOf({ deaths }: Loss, area: LossArea): string[] {
   const causes = `it ${area === 'leaders' ? 'fails its health check, has thrown, ' : ''}hangs, is cut off or has died`;
   return deaths
     .toReversed()
-    .map(({ process, startedAt }) => `${processOf(process)} started at ${startedAt}, and has dropped out without a clean stop: ${causes}`);
+    .map(
+      ({ process, startedAt }) => `${processName(process)} started at ${startedAt}, and has dropped out without a clean stop: ${causes}`,
+    );
 }

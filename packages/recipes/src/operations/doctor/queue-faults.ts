@@ -1,7 +1,8 @@
+import { count, grouped } from '@conclave/sdk/internal';
 import { describeProcess } from '../../core/identity.ts';
 import type { QueueConsumerInfo } from '../queue/consumer-info.ts';
 import type { WorkQueueInfo } from '../queue/operations.ts';
-import { commandLine, counted, type Examination, type Fault, type Finding, findingsOf, grouped } from './finding.ts';
+import { commandLine, type Examination, type Fault, type Finding, findingsOf } from './finding.ts';
 
 /** Fields that all faults of a queue start from. */
 type About = Pick<Fault, 'subject' | 'evidence' | 'command'>;
@@ -11,7 +12,7 @@ const verbs = ['items', 'pause', 'resume', 'run', 'remove', 'retry', 'discard', 
 
 export function examineQueues(queues: readonly WorkQueueInfo[]): Examination {
   const waiting = queues.reduce((sum, one) => sum + one.waiting, 0);
-  const summary = queues.length === 0 ? 'none' : `${counted(queues.length, 'queue')}, ${grouped(waiting)} waiting`;
+  const summary = queues.length === 0 ? 'none' : `${count(queues.length, 'queue')}, ${grouped(waiting)} waiting`;
   return { faults: queues.flatMap(faultsOf), summary };
 }
 
@@ -61,7 +62,7 @@ function consumerFaults({ name, oldestAt, isUnattended, isSlow, consumers }: Wor
       ...about,
       code: 'consumer-hung',
       severity: 'warning',
-      title: `The queue ${name} has ${counted(hung.length, 'hung consumer')}`,
+      title: `The queue ${name} has ${count(hung.length, 'hung consumer')}`,
       evidence: [...about.evidence, ...hung.map(loadOf)],
       cure: 'Restart the process, and its items are repeated. End the body when item.signal aborts. If items need longer, set timeLimitMs to that time.',
     });
@@ -97,7 +98,7 @@ function itemFaults({ name, dead, isFull, maxItems, pause, lastFailure }: WorkQu
       ...about,
       code: 'dead-letters',
       severity: 'warning',
-      title: `The queue ${name} has ${counted(dead, 'dead letter')}`,
+      title: `The queue ${name} has ${count(dead, 'dead letter')}`,
       evidence: lastFailure?.error ? [...about.evidence, failureOf(lastFailure)] : about.evidence,
       cure: 'Such items have used up all attempts. Remove the cause that their errors name, then retry or discard them.',
     });
@@ -117,5 +118,5 @@ function loadOf(consumer: QueueConsumerInfo): string {
   const { running, abandoned, concurrency, busySince, timeLimitMs } = consumer;
   const since = busySince ? `, the oldest since ${busySince}` : '';
   const limit = timeLimitMs ? `, with a time limit of ${grouped(timeLimitMs)} ms` : '';
-  return `${nameOf(consumer)} runs ${running + abandoned} of ${counted(concurrency, 'item')}${since}${limit}`;
+  return `${nameOf(consumer)} runs ${running + abandoned} of ${count(concurrency, 'item')}${since}${limit}`;
 }

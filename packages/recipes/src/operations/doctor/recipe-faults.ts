@@ -1,3 +1,4 @@
+import { count, grouped, processName } from '@conclave/sdk/internal';
 import { readEntry } from '../../core/journal/journal.ts';
 import { scheduleRoot } from '../../jobs/layout.ts';
 import type { Contender, ElectionRecords } from '../../waitlist/queues.ts';
@@ -13,15 +14,12 @@ import type { LockInfo, LockList } from '../lock/operations.ts';
 import type { ServiceInfo } from '../services/service-list.ts';
 import {
   commandLine,
-  counted,
   type Examination,
   type Fault,
   forgetLine,
-  grouped,
   isLongAgo,
   type LongWait,
   longWait,
-  processOf,
   sinceOf,
   withProblems,
 } from './finding.ts';
@@ -70,7 +68,7 @@ export function examineLeaders(queues: Queues): Examination {
   const faults = elections.flatMap(({ name, candidates: waiters, blockedBy }) =>
     blockedBy === null ? [] : [blockedFault({ noun: 'election', name, waiters, blockedBy }, holders)],
   );
-  return { faults, summary: elections.length === 0 ? 'none' : counted(elections.length, 'election') };
+  return { faults, summary: elections.length === 0 ? 'none' : count(elections.length, 'election') };
 }
 
 /** Returns the names of the queues by the keys of their contenders. */
@@ -168,9 +166,9 @@ export function examineJobs({ jobs, absent = [] }: JobList): Examination {
 
 function overdueFault({ name, overdueSince, running, runs: [last] }: JobInfo, absence: Absence | undefined): Fault[] {
   if (overdueSince === null) return [];
-  const before = last === undefined ? 'it has never run' : `its last run began at ${last.startedAt}, on ${processOf(last.process)}`;
+  const before = last === undefined ? 'it has never run' : `its last run began at ${last.startedAt}, on ${processName(last.process)}`;
   const stops =
-    absence?.state === 'stopped' ? [`its last process, ${processOf(absence.process)}, closed the schedule at ${absence.at}`] : [];
+    absence?.state === 'stopped' ? [`its last process, ${processName(absence.process)}, closed the schedule at ${absence.at}`] : [];
   // `forget` refuses a job whose processes write no record.
   const retire = absence === undefined ? 'remove it with conclave jobs remove.' : `run ${forgetLine('job', name)}`;
   return [
@@ -202,7 +200,7 @@ function failingFault({ name, isFailing, runs }: JobInfo): Fault[] {
       evidence: [
         ...failed
           .slice(0, 3)
-          .map((run) => `${run.startedAt} on ${processOf(run.process)}: ${run.result}${run.error === null ? '' : `: ${run.error}`}`),
+          .map((run) => `${run.startedAt} on ${processName(run.process)}: ${run.result}${run.error === null ? '' : `: ${run.error}`}`),
         lastGood < 0 ? 'none of its stored runs has succeeded' : `it last succeeded at ${runs[lastGood]?.startedAt}`,
       ],
       cure: 'Remove the cause of the error, then run it again.',
@@ -217,9 +215,7 @@ export function examineServices(services: readonly ServiceInfo[]): Examination {
   return {
     faults: services.flatMap((service) => (service.available === 0 ? [serviceFault(service)] : instanceFault(service))),
     summary:
-      services.length === 0
-        ? 'none'
-        : `${counted(services.length, 'service')}, ${grouped(available)} of ${counted(total, 'instance')} in use`,
+      services.length === 0 ? 'none' : `${count(services.length, 'service')}, ${grouped(available)} of ${count(total, 'instance')} in use`,
   };
 }
 
@@ -231,7 +227,7 @@ function instanceFault({ name, instances }: ServiceInfo): Fault[] {
       code: 'instance-unhealthy',
       severity: 'warning',
       subject: name,
-      title: `The health check fails in ${failing.length} of ${counted(instances.length, 'instance')} of ${name}`,
+      title: `The health check fails in ${failing.length} of ${count(instances.length, 'instance')} of ${name}`,
       evidence: failing.map(({ id, health }) => `${id}: ${health?.reason}`),
       cure: 'Remove the cause that the check gives, or restart the instance. The others take its calls until then.',
       command: commandLine('services', [name]),
@@ -263,8 +259,7 @@ function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault 
 }
 
 export function examineSettings({ services, processes, refusing, uses }: Refusals): Examination {
-  const summary =
-    services === 0 ? 'no service' : `${counted(services, 'service')}, ${counted(processes, 'process', 'processes')} reporting`;
+  const summary = services === 0 ? 'no service' : `${count(services, 'service')}, ${count(processes, 'process', 'processes')} reporting`;
   return { faults: [...refusing.flatMap(stopFault), ...refusing.flatMap(refusalFault)], losses: mixedEnvironments(uses), summary };
 }
 
@@ -276,7 +271,7 @@ function mixedEnvironments(uses: readonly SettingsUse[]): LongWait[] {
   const servicesIn = (environment: string): string[] =>
     running
       .filter((use) => use.environment === environment)
-      .map(({ service, processes }) => `${service} (${counted(processes.length, 'process', 'processes')})`);
+      .map(({ service, processes }) => `${service} (${count(processes.length, 'process', 'processes')})`);
   return [
     {
       code: 'environments-mixed',
@@ -302,8 +297,8 @@ function stopFault(refusing: RefusingService): Fault[] {
       title: `A new process of ${serviceName(refusing)} cannot start with the stored settings`,
       evidence: [
         ...reasonsOf(refusing),
-        ...failedStarts.map(({ process }) => `the start of ${processOf(process)} has failed`),
-        ...withoutCopy.map(({ process }) => `${processOf(process)} has no last good copy, and its log says why`),
+        ...failedStarts.map(({ process }) => `the start of ${processName(process)} has failed`),
+        ...withoutCopy.map(({ process }) => `${processName(process)} has no last good copy, and its log says why`),
       ],
       cure: `${cure} Until then, keep the running processes.`,
       command,
@@ -321,11 +316,11 @@ function refusalFault(refusing: RefusingService): Fault[] {
       code: 'setting-refused',
       severity: 'warning',
       subject: service,
-      title: `${processes.length} of ${counted(total, 'process', 'processes')} of ${serviceName(refusing)} refused a setting`,
+      title: `${processes.length} of ${count(total, 'process', 'processes')} of ${serviceName(refusing)} refused a setting`,
       evidence: [
         ...reasonsOf(refusing),
         ...[...transactions].map(([revision, all]) => `the change of ${listed(all.map(({ path }) => path))} at revision ${revision} waits`),
-        `refused by ${listed(processes.map(({ process }) => processOf(process)))}`,
+        `refused by ${listed(processes.map(({ process }) => processName(process)))}`,
       ],
       cure: `${cure} Until then, these processes keep their last good values, and all later changes wait.`,
       command,
@@ -338,7 +333,7 @@ function cureOf({ environment, service, cause, accepting }: RefusingService): Pi
   const where = environment === 'default' ? [] : [`--env=${environment}`];
   const history = commandLine('config history', [service], where);
   if (accepting.length > 0) {
-    const others = listed(accepting.map(({ process }) => processOf(process)));
+    const others = listed(accepting.map(({ process }) => processName(process)));
     const cure = `The cause is a schema or a variable that differs from that of ${others}, where the value is accepted. Deploy a schema that accepts it too, or set a value that all accept.`;
     return { cure, command: history };
   }
@@ -368,7 +363,7 @@ export function examineFlags({ flags, problems }: FlagList): Examination {
     }),
   );
   const killed = flags.filter(({ state }) => state === 'killed').length;
-  const summary = flags.length === 0 ? 'none' : `${counted(flags.length, 'flag')}${killed === 0 ? '' : `, ${killed} killed`}`;
+  const summary = flags.length === 0 ? 'none' : `${count(flags.length, 'flag')}${killed === 0 ? '' : `, ${killed} killed`}`;
   const issues = new Set(faulty.map(({ issue }) => issue));
   return withProblems(
     { faults, summary },
@@ -377,6 +372,6 @@ export function examineFlags({ flags, problems }: FlagList): Examination {
 }
 
 function whoIs({ process, lease, owner }: Contender): string {
-  if (owner !== undefined) return `the owner ${owner}${process === null ? '' : ` in ${processOf(process)}`}`;
-  return process === null ? `the owner of lease ${lease}` : processOf(process);
+  if (owner !== undefined) return `the owner ${owner}${process === null ? '' : ` in ${processName(process)}`}`;
+  return process === null ? `the owner of lease ${lease}` : processName(process);
 }

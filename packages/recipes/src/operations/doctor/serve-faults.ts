@@ -1,6 +1,7 @@
+import { count } from '@conclave/sdk/internal';
 import { isServing, type MachineInfo } from '../cluster/machines.ts';
 import type { ClusterStatus } from '../cluster/status.ts';
-import { counted, type Fault } from './finding.ts';
+import type { Fault } from './finding.ts';
 
 /** These findings have no command: they quote the machines already, so `conclave status` would add nothing. */
 const warning = { severity: 'warning', command: null } as const;
@@ -36,8 +37,8 @@ export function serveFacts({ machines = [], checkedAt }: ClusterStatus): string[
 function ageOf(ms: number): string {
   const minutes = Math.floor(ms / 60_000);
   if (minutes < 1) return 'under a minute';
-  if (minutes < 120) return counted(minutes, 'minute');
-  return minutes < 48 * 60 ? counted(Math.floor(minutes / 60), 'hour') : counted(Math.floor(minutes / (24 * 60)), 'day');
+  if (minutes < 120) return count(minutes, 'minute');
+  return minutes < 48 * 60 ? count(Math.floor(minutes / 60), 'hour') : count(Math.floor(minutes / (24 * 60)), 'day');
 }
 
 /** Reports a cluster of two voters, which fails more often than one. A single member is taken to be deliberate. */

@@ -1,8 +1,9 @@
 import type { KeyValue } from '@conclave/sdk';
+import { count, grouped, processName } from '@conclave/sdk/internal';
 import { Layout, shardsRoot } from '../../shards/layout.ts';
 import { entriesBelow } from '../core/named-keys.ts';
 import type { ShardGroupInfo, ShardGroupList } from '../shards/operations.ts';
-import { commandLine, counted, type Examination, type Fault, grouped, isLongAgo, longWait, processOf, summaryOf } from './finding.ts';
+import { commandLine, type Examination, type Fault, isLongAgo, longWait, summaryOf } from './finding.ts';
 
 /** @param kvs - keys of the list, which have the times at which the members last changed */
 export function examineShards(list: Pick<ShardGroupList, 'groups' | 'hasMore'>, now: number, kvs: readonly KeyValue[]): Examination {
@@ -15,7 +16,7 @@ export function examineShards(list: Pick<ShardGroupList, 'groups' | 'hasMore'>, 
   const owned = groups.reduce((sum, group) => sum + group.owned, 0);
   return {
     faults: unsettled.filter(({ name }) => quiet.has(name)).flatMap((group) => [...disputeFault(group), ...stuckFault(group)]),
-    summary: summaryOf(groups.length === 0 ? [] : [counted(groups.length, 'group'), `${counted(owned, 'item')} owned`], hasMore),
+    summary: summaryOf(groups.length === 0 ? [] : [count(groups.length, 'group'), `${count(owned, 'item')} owned`], hasMore),
   };
 }
 
@@ -34,7 +35,7 @@ function disputeFault({ name, isDisputed, members }: ShardGroupInfo): Fault[] {
       subject: name,
       title: `The processes of the group ${name} have listed different items for ${longWait}`,
       evidence: staying.map(
-        ({ process, listed, digest }) => `${processOf(process)} lists ${counted(listed, 'item')} (list ${digest.slice(0, 6)})`,
+        ({ process, listed, digest }) => `${processName(process)} lists ${count(listed, 'item')} (list ${digest.slice(0, 6)})`,
       ),
       cure: 'Finish the deploy, or call setItems with the same items in all processes. Until then, the load may be uneven.',
       command: commandLine('shards', [name]),
@@ -50,8 +51,8 @@ function stuckFault({ name, moving, members }: ShardGroupInfo): Fault[] {
       code: 'shards-stuck',
       severity: 'warning',
       subject: name,
-      title: `${counted(moving, 'item')} of the group ${name} cannot move to another process`,
-      evidence: owners.map((one) => `${processOf(one.process)} was asked to give up ${grouped(one.moving)}, and has not`),
+      title: `${count(moving, 'item')} of the group ${name} cannot move to another process`,
+      evidence: owners.map((one) => `${processName(one.process)} was asked to give up ${grouped(one.moving)}, and has not`),
       cure: 'Restart that process. Then make its handler return when the signal aborts.',
       command: commandLine('shards', [name], ['--items']),
     },
