@@ -18,6 +18,7 @@ const urls: readonly (readonly [text: string, passwords: readonly string[], hidd
   ['pg://app:hun@t/er2@db', ['hun@t/er2'], 'pg://app:***@db', 'pg://db'],
   ['pg://ada:hunter/2@db:5432/shop', ['hunter/2'], 'pg://ada:***@db:5432/shop', 'pg://db:5432/shop'],
   ['pg://app:p%40ss@db', ['p%40ss'], 'pg://app:***@db', 'pg://db'],
+  ['pg://app:7%2Fss@db', ['7%2Fss'], 'pg://app:***@db', 'pg://db'],
   ['pg://app:1234@db', ['1234'], 'pg://app:***@db', 'pg://db'],
   ['smtp://ada@example.com:hunter2@mail', ['hunter2'], 'smtp://ada@example.com:***@mail', 'smtp://mail'],
   ['amqp://a%2Fb:hunter2@broker', ['hunter2'], 'amqp://a%2Fb:***@broker', 'amqp://broker'],
@@ -54,8 +55,11 @@ test('hides every password of a message, also one that may be a port', () => {
   expect(withoutPasswords(message)).toBe('no pg://app:***@db/shop, no smtp://app:***@mail, and no http://db:80 for ada@example.com');
 });
 
-test.each(['a://b:', '://', ':%2F%2F', '@', 'a://b:1/@', 'a://b@'])('searches a long word of %j without hanging', (piece) => {
-  const word = piece.repeat(200_000);
-  for (const text of [word, `@${word}`, `${word}/@`])
-    expect([withoutPasswords(text), withoutLogin(text), passwordsIn(text)]).toHaveLength(3);
-});
+test.each(['a://b:', '://', ':%2F%2F', '@', 'a://b:1/@', 'a://b:1%2F', ':%2F%2Fb:1%2F', 'a://b@'])(
+  'searches a long word of %j without hanging',
+  (piece) => {
+    const word = piece.repeat(200_000);
+    for (const text of [word, `@${word}`, `${word}/@`])
+      expect([withoutPasswords(text), withoutLogin(text), passwordsIn(text)]).toHaveLength(3);
+  },
+);

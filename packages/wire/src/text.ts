@@ -1,8 +1,7 @@
 /** Text as editors save it, and addresses in text. The command loads this file even for its help. */
 
-export { count, grouped, processName, shellWord, size } from './wording.ts';
-
 export { nearest } from './messages/nearest.ts';
+export { count, grouped, processName, shellWord, size } from './wording.ts';
 
 /** Returns the encoding that the byte-order mark names, or UTF-8. A library for this would slow down the start of every program. */
 export function textEncodingOf([first, second]: Uint8Array): string {
@@ -35,8 +34,8 @@ const user = String.raw`(?<=://)(?!\[[\da-f]*:)[^/:]*|(?<=:%2F%2F)(?:(?!%2F)[^/:
 const loginUnless = (exception: string): RegExp => new RegExp(`(${user})(?::${exception}(.*))?@`, 'gis');
 /** Matches the login of a URL, with its user and its password as groups. A password may contain an `@`, so it reaches to the last one. */
 const login = loginUnless('');
-/** The same, without a host and a port that an `@` follows, as in `https://shop:8080/ada@example.com`. */
-const certainLogin = loginUnless(String.raw`(?!\d{1,5}(?:[/?]|%2F))`);
+/** The same, without a host and a port that an `@` follows, as in `https://shop:8080/ada@example.com`. Only a key has `%2F` after a port. */
+const certainLogin = loginUnless(String.raw`(?!\d{1,5}(?:[/?]|%2F(?<=:%2F%2F[^/:]*:\d+%2F)))`);
 /** Matches a word up to its last `@`. On a long text without one, the search for a login would take quadratic time. */
 const upToAt = /(?<!\S)\S*@/g;
 
