@@ -2,7 +2,7 @@
 
 import { isNativeError } from 'node:util/types';
 import type { Namespace } from '@conclave/sdk';
-import { describeError, verdictOf, waitUntil, warnIfStuck, withoutLogin, withoutPasswords } from '@conclave/sdk/internal';
+import { describeError, verdictOf, waitUntil, warnIfStuck } from '@conclave/sdk/internal';
 import { later } from './time.ts';
 
 const lineCharactersMax = 200;
@@ -26,7 +26,8 @@ export function toLine(text: string): string {
 export function reasonOf(thrown: unknown): string {
   const text = describeError(thrown ?? '')
     .slice(0, 20 * lineCharactersMax)
-    .replaceAll(/\S+/g, (word) => withoutLogin(withoutPasswords(word)))
+    // Removes more than `withoutLogin`, which must keep addresses whole: anything that may be a login.
+    .replaceAll(/(?<=:\/\/)\S*@|(?<!\S)[^\s:]+:(?!\/\/)\S+@/g, '')
     .replaceAll(/(:\/\/[^\s?]*)\?\S*/g, '$1')
     .replaceAll(/(authorization *[=:] *)\w+ +[^\s,;&]+/gi, '$1***')
     .replaceAll(/\b(Bearer|Basic) +\S{8,}/gi, '$1 ***')

@@ -112,6 +112,9 @@ describe('a health check', () => {
 
   test.each<[unknown, string]>([
     [new Error('no answer from postgres://ada:hunter/2@db:5432/shop'), 'no answer from postgres://db:5432/shop'],
+    [new Error('no answer from ada@shop:hunter2@tcp(db:3306)/shop'), 'no answer from tcp(db:3306)/shop'],
+    [new Error('no answer from ada:12/hunter2@db'), 'no answer from db'],
+    [new Error('no answer from https://hunter/2@api/v1'), 'no answer from https://api/v1'],
     [new Error('GET https://api/v1?sig=hunter2 failed'), 'GET https://api/v1 failed'],
     [new Error('Server=db;Password=hunter2;User=ada'), 'Server=db;Password=***;User=ada'],
     [new Error('sent {"apiKey": "hunter 2"} with Bearer hunter2hunter2'), 'sent {"apiKey": ***} with Bearer ***'],
