@@ -40,6 +40,15 @@ test('escapes control characters in views and in JSON, which keeps its meaning',
   expect(JSON.parse(jsonText({ [text]: text }))).toEqual({ [text]: text });
 });
 
+test.each([
+  ['{"url":"https://example.com","owner":"ada@example.com"}', '{"url":"https://example.com","owner":"ada@example.com"}'],
+  ['["http://db:80","ada@example.com"]', '["http://db:80","ada@example.com"]'],
+  ['["pg://app:hunter2@db","ada@example.com"]', '["pg://app:***@db","ada@example.com"]'],
+  ['the lock "pg://app:hun"ter2@db"', 'the lock "pg://app:***@db"'],
+])('ends a URL at the end of its string in %s', (text, shown) => {
+  expect(render(text)).toEqual([shown]);
+});
+
 test('writes durations in their largest units', () => {
   expect([350, 42_000, 3_600_000, 11_100_000, 864_000_000].map(duration)).toEqual(['350ms', '42s', '1h', '3h5m', '10d']);
 });

@@ -70,7 +70,13 @@ export function linesOf(view: View, screen: Screen): Line[] {
 }
 
 function spansOn({ showsPasswords }: Screen, text: Text): Span[] {
-  return spansOf(text).map((span) => (showsPasswords ? span : { ...span, text: withoutPasswords(span.text, { sparesPorts: true }) }));
+  return spansOf(text).map((span) => (showsPasswords ? span : { ...span, text: masked(span.text) }));
+}
+
+/** Masks each string of compact JSON by itself, so that an `@` in a later one does not count as the end of a password. */
+function masked(text: string): string {
+  const parts = text.split(/(?="[,:\]}])/);
+  return parts.map((part) => withoutPasswords(part, { sparesPorts: true })).join('');
 }
 
 let measure: ((text: string) => number) | undefined;
