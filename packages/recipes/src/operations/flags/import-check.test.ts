@@ -36,6 +36,11 @@ test.for([
   expect(await names()).toEqual([]);
 });
 
+test('names allowNew in the details when it refuses to prune with it', async () => {
+  const { load } = await setUp();
+  await expect(load('flags: {}', { prune: true, allowNew: true })).rejects.toMatchObject({ details: { options: ['allowNew'] } });
+});
+
 test('checks a flag that does not change, unless it is forced', async () => {
   const { load, declare } = await setUp();
   await load('flags: { payments: 1 }');

@@ -76,6 +76,7 @@ export class ImportCheck {
     if (wait && prune && allowNew && !preview)
       throw invalidArgument(
         'an import that waits prunes only if every name is declared: import with the option allowNew, deploy, and then prune without it',
+        { options: ['allowNew'] },
       );
     this.#client = client;
     this.#project = project;
