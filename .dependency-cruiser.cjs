@@ -135,7 +135,7 @@ module.exports = {
       operation(name),
     ),
     operation('display', 'config', 'flags'),
-    operation('lock', 'waitlist'),
+    operation('lock', 'election', 'waitlist'),
     operation('semaphore', 'waitlist'),
     operation('election', 'waitlist'),
     operation('jobs', 'lock', 'waitlist'),

@@ -13,7 +13,8 @@ import {
   type Value,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
-import { isReader, refuseStray } from './holder.ts';
+import { refuseStray } from './holder.ts';
+import { isReader } from './kind.ts';
 import { LeaseState } from './lease-state.ts';
 import type { TurnRule } from './turn.ts';
 import { copyable, guardFailed, type Waiter, writeTo } from './waiter.ts';

@@ -2,6 +2,7 @@ import { ConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/
 import { sharedByCopies } from '@conclave/sdk/internal';
 import { describeProcess, type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { ClientState } from './client-state.ts';
+import { lockStart, readerStart } from './kind.ts';
 import type { Target } from './target.ts';
 import type { Waiter } from './waiter.ts';
 
@@ -11,8 +12,6 @@ const askMsMax = 1_000;
 /** Keys that this process holds, each with the stack trace of its acquisition. */
 const takenHere = sharedByCopies('taken-places', new Map<string, { readonly taken: Error | undefined; readonly client: Namespace }>());
 
-const lockStart = '{"kind":"lock"';
-const readerStart = `${lockStart},"mode":"read"`;
 let lastTime = { wall: Number.NaN, field: '' };
 
 /** Returns the value for the key of a lock: the process and the time of asking. Go's mutex ignores it. */
@@ -33,10 +32,6 @@ export function askerFields(client: Namespace): string {
 /** Returns the value for the key of a reader, or of a writer that has become one. */
 export function readerValue(fields: string): string {
   return `${readerStart}${fields}}`;
-}
-
-export function isReader({ value }: Pick<KeyValue, 'value'>): boolean {
-  return value.startsWith(readerStart);
 }
 
 /** Reverses {@link askerOf}. Returns undefined for any other value, such as that of a candidate. */

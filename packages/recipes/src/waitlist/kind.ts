@@ -33,6 +33,14 @@ export const ownerLockKind: QueueKind = { ...lockKind, isBrief: false, keepsSpar
 /** Sorts after the ids of leases, so that a range can leave out the readers. */
 export const readerPart = '~read/';
 
+/** Beginnings of the values of locks, which are JSON. */
+export const lockStart = '{"kind":"lock"';
+export const readerStart: string = `${lockStart},"mode":"read"`;
+
+export function isReader({ value }: { readonly value: string }): boolean {
+  return value.startsWith(readerStart);
+}
+
 export const electionKind: QueueKind = {
   noun: 'leadership',
   subject: 'an election',

@@ -19,8 +19,8 @@ import { journalRoot } from '../core/journal/journal.ts';
 import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/listings/listing.ts';
 import { type NameFilter, Selection } from '../core/listings/name-filter.ts';
 import { presenceRootOf } from '../core/presence/presence.ts';
-import { askerIn, isReader, ownershipIn, readerValue } from './holder.ts';
-import { readerPart } from './kind.ts';
+import { askerIn, ownershipIn, readerValue } from './holder.ts';
+import { isReader, readerPart } from './kind.ts';
 import { OwnerTimes, type TimedKey } from './owner-times.ts';
 import { turnsIn } from './turn.ts';
 

@@ -9,7 +9,8 @@ import { recordedChange } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
 import { aBoolean, anything, type CallOptions, type Rules, rule } from '../core/options.ts';
-import { isReader, ownershipIn } from './holder.ts';
+import { ownershipIn } from './holder.ts';
+import { isReader } from './kind.ts';
 import { type Contender, callsMax, contenderOf, isOfLock, nameOf, readQueues, unlessDenied } from './queues.ts';
 import { oldestFirst, turnsIn } from './turn.ts';
 
@@ -58,7 +59,7 @@ export interface Removal {
 }
 
 /** Waiters that a removal affects, and the state from which that follows. */
-export interface Forecast extends Pick<HolderRemoved, 'next' | 'blocked'> {
+interface Forecast extends Pick<HolderRemoved, 'next' | 'blocked'> {
   readonly holder: Contender;
   readonly revision: bigint;
   /** Keys whose change or deletion may change the forecast, the most important first. */

@@ -1,6 +1,5 @@
 import { type Target as Keys, type KeyValue, type ListOperation, list, prefix, range } from '@conclave/sdk';
-import { isReader } from './holder.ts';
-import { readerPart } from './kind.ts';
+import { isReader, readerPart } from './kind.ts';
 
 /** Fields of a key by which the rules of locks and elections decide. */
 export type Place = Pick<KeyValue, 'key' | 'value' | 'createRevision'>;

@@ -114,7 +114,7 @@ function inFlagDifference(difference: FlagDifference): Fields {
   const textOf = (json: unknown): string | null => (json === null ? null : JSON.stringify(json));
   const edit = inEdit({ name, key: `${flagsRoot}project/${kind}/${name}`, old: textOf(old), value: textOf(value), hidden: null, summary });
   if (edit['hidden'] === null && edit['value'] === textOf(value)) return withSides(difference, { old, value });
-  const shown = (side: keyof Sides<unknown>): unknown => (difference[side] === null ? null : parsed(`${edit[side] ?? mask}`));
+  const shown = (side: keyof Sides<unknown>): unknown => (difference[side] === null ? null : parsed((edit[side] as string | null) ?? mask));
   return { kind, name: edit['name'], action, old: shown('old'), value: shown('value'), summary: edit['summary'] };
 }
 

@@ -34,7 +34,7 @@ async function start(seed: number) {
     const before = served.length;
     await store.run(remove({ ifValue: preview.effect }));
     await store.advance(1_000);
-    expect(preview.next.map(idOf).sort()).toEqual(served.slice(before).sort());
+    expect(preview.next.map((one) => `${idOf(one)}`).sort()).toEqual(served.slice(before).sort());
     expect(preview.blocked.map(idOf).filter((id) => served.includes(`${id}`))).toEqual([]);
   };
   return { store, ops: operations(client), below, pick, served, join, idOf, check, [Symbol.asyncDispose]: () => store.close() };
