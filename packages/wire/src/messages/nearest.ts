@@ -25,9 +25,9 @@ export function nearest(name: string, knownNames: Iterable<string>): string | un
   return (
     names.find((known) => plain(known) === word) ??
     synonymsOf(word).find((known) => names.includes(known)) ??
+    names.find((known) => isWithin(Math.min(1, word.length / 3), plain(known), word) || isSwapped(known, name)) ??
     names.find((known) => word.length > 1 && (plain(known).startsWith(word) || word.startsWith(plain(known)))) ??
-    names.find((known) => isWithin(Math.min(2, word.length / 3), plain(known), word)) ??
-    names.find((known) => isSwapped(known, name))
+    names.find((known) => isWithin(Math.min(2, word.length / 3), plain(known), word))
   );
 }
 
