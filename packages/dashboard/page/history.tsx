@@ -187,7 +187,8 @@ function hiddenText({ hidden }: ChangeEdit): string {
 }
 
 function namesOf({ edits, subject }: Change): string {
-  const names = [...new Set(edits.map(({ name }) => name))];
+  // A release also records the names that the holder keeps, as empty on both sides.
+  const names = [...new Set(edits.filter(({ old, value }) => old !== '' || value !== '').map(({ name }) => name))];
   return cut(names.slice(0, 2).join(', '), 200) + (names.length > 2 ? ` and ${names.length - 2} more` : '') || subject;
 }
 

@@ -69,7 +69,7 @@ test('finds, draws and releases each reader of a lock', async () => {
   expect(await violationsOf(page)).toEqual([]);
 });
 
-test('names the other name of a lock in the dialog and in the journal', async () => {
+test('names the other name of a lock in the dialog, and does not list it as released', async () => {
   const it = await start();
   await lock(it.client, ['accounts/1', 'accounts/2']);
   await show(it.page, 'locks');
@@ -77,7 +77,7 @@ test('names the other name of a lock in the dialog and in the journal', async ()
   await it.dialog.getByText('keeps accounts/1').waitFor();
   await it.confirm();
   await show(it.page, 'changes');
-  await it.page.getByRole('link', { name: 'accounts/2, accounts/1' }).waitFor();
+  await it.page.getByRole('link', { name: 'accounts/2', exact: true }).waitFor();
 });
 
 test('shows an owner with its time left, and releases all its names', async () => {

@@ -49,7 +49,7 @@ export const lockChanges: ChangeSource = {
     return { scope: 'locks', subject: name, name };
   },
   summarize: ({ old, value }) => {
-    if (value !== null) return 'lost with it';
+    if (value !== null) return 'kept by the holder until its work ends';
     const owner = ownershipIn(old ?? '')?.owner;
     return owner === undefined ? undefined : `taken from the owner ${owner}`;
   },
