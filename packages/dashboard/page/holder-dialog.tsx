@@ -4,6 +4,7 @@ import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { call } from './connection.ts';
 import { Dialog } from './dialog.tsx';
 import { count, cut, sentence } from './format.ts';
+import { Notice } from './parts.tsx';
 
 interface HolderDialogProps {
   readonly action: 'locks.release' | 'semaphores.release' | 'leaders.depose';
@@ -25,12 +26,16 @@ export function HolderDialog({ action, name, token, title, verb, done, nameOf, c
   const [also, setAlso] = useState<readonly string[]>([]);
   const [shown, setShown] = useState<{ readonly also: readonly string[]; readonly preview?: HolderRemoved; readonly fault?: string }>();
   const first = useRef<HolderRemoved>(undefined);
+  const [hasChanged, setHasChanged] = useState(false);
   useLayoutEffect(() => {
     let isCurrent = true;
+    let effect: string | undefined;
     const follow = async (): Promise<void> => {
       try {
         const preview = await call(action, { name, also, token, preview: true });
         first.current ??= preview;
+        effect ??= preview.effect;
+        if (isCurrent && preview.effect !== effect) setHasChanged(true);
         // A store that has gone back in time gives a token again.
         const isSame = preview.holder.key === first.current.holder.key;
         if (isCurrent) setShown(isSame ? { also, preview } : { also, fault: 'another holder has this token now' });
@@ -60,6 +65,7 @@ export function HolderDialog({ action, name, token, title, verb, done, nameOf, c
     >
       {children}
       <div aria-live="polite">
+        {hasChanged && <Notice tone="warn">The effect has changed since this dialog was opened. Read it again.</Notice>}
         {preview ? (
           effectsOf(preview, nameOf).map((text) => <p key={text}>{text}</p>)
         ) : (

@@ -253,6 +253,7 @@ test('names all readers behind a writer, follows the queue, and refuses an effec
   endThird?.();
   await it.open(/^Release catalog from first/);
   await it.see('No waiter gets its turn.');
+  expect(await it.dialog.getByText('The effect has changed').count()).toBe(0);
   // Holds back the next preview, as if the person were faster than it.
   const arrived = Promise.withResolvers<void>();
   const mayAnswer = Promise.withResolvers<void>();
@@ -271,6 +272,7 @@ test('names all readers behind a writer, follows the queue, and refuses an effec
   await it.queued('catalog', 2);
   mayAnswer.resolve();
   await it.see(/catalog goes to writer/);
+  await it.see(/The effect has changed/);
   await it.confirm();
   await it.queued('catalog', 1);
 });
