@@ -198,7 +198,7 @@ function Actions({ election: { name, leader, absence } }: { election: ElectionRo
       token={leader.token}
       title={`Depose the leader of ${name}?`}
       verb="Depose the leader"
-      done={`${nameOf(leader)} was deposed.`}
+      done={`${fullNameOf(leader)} was deposed.`}
       nameOf={fullNameOf}
     >
       <p>This ends the leadership of {fullNameOf(leader)}. Its work may go on for a moment. This cannot be undone.</p>
