@@ -29,6 +29,7 @@ export {
   textEncodingOf,
   withoutLogin,
   withoutPasswords,
+  withoutTokens,
 } from '@conclave/wire/internal/text';
 export { retry } from './call/retry.ts';
 export { connectOptions } from './call-options.ts';

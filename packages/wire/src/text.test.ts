@@ -50,6 +50,10 @@ test.each(urls)('finds the login of the URL in row %$', (text, passwords, hidden
   expect(withoutLogin(text)).toBe(bare);
 });
 
+test('hides the tokens of an address, and keeps the rest of its query', () => {
+  expect(withoutLogin('https://ada:pw@api/x?shard_key=1&access_token=abc&v=2')).toBe('https://api/x?shard_key=1&access_token=***&v=2');
+});
+
 test('hides every password of a message, also one that may be a port', () => {
   const message = 'no pg://app:hunter2@db/shop, no smtp://app:12/x@mail, and no http://db:80 for ada@example.com';
   expect(withoutPasswords(message)).toBe('no pg://app:***@db/shop, no smtp://app:***@mail, and no http://db:80 for ada@example.com');

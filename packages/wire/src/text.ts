@@ -50,12 +50,17 @@ export function passwordsIn(text: string): string[] {
   return (text.match(upToAt) ?? []).flatMap((word) => [...word.matchAll(certainLogin)].flatMap(([, , password]) => password || []));
 }
 
-/** Returns an address or an id without its user and password. It needs no scheme, as in `ada:password@db`. */
+/** Hides the tokens in the query of an address, such as `?access_token=…`. */
+export function withoutTokens(address: string): string {
+  return address.replace(/([?&][\w-]{0,32}(?:token|secret|password|api[_-]?key|signature)=)[^&\s]+/gi, '$1***');
+}
+
+/** Returns an address or an id without its user, password and tokens. It needs no scheme, as in `ada:password@db`. */
 export function withoutLogin(address: string): string {
   const end = address.lastIndexOf('@') + 1;
   const start = address.slice(0, end);
   const isBareLogin = /^[^/:@]*:(?!\/|\d{1,5}[/?])/.test(start) && !start.includes('://');
-  return (isBareLogin ? '' : start.replace(certainLogin, '')) + address.slice(end);
+  return withoutTokens((isBareLogin ? '' : start.replace(certainLogin, '')) + address.slice(end));
 }
 
 /** Returns the milliseconds of a duration such as `1h30m` or `1.5s`, or undefined. @param unitsMs - the units that are allowed */

@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import { withoutPasswords } from '@conclave/sdk/internal';
+import { withoutPasswords, withoutTokens } from '@conclave/sdk/internal';
 import { contentLooksSecret, looksSecret } from '../../config/storage/secrets.ts';
 import { isPlain } from '../../config/values/setting.ts';
 import type { ChangeEdit } from '../../core/journal/history.ts';
@@ -20,7 +20,7 @@ interface Sides<Value> {
 const mask = '(secret)';
 /** Fields with data of the application, within which names such as `password` count. */
 const dataFields = new Set(['value', 'metadata', 'variants']);
-/** Fields that identify something, such as the lock `token:42`. They lose only the password of a URL. */
+/** Fields that identify something, such as the lock `token:42`. They lose only the password and the tokens of a URL. */
 const nameField = /^(names?|ids?|keys?|subject|path|project|service|command|lock|participant|prefix|blockedBy)$/;
 
 /**
@@ -39,7 +39,7 @@ export function withoutSecrets<Result>(result: Result): Result {
 
 /** @param owner - name of the enclosing flag, which counts for its values */
 function inResult(part: unknown, field: string, owner: readonly string[]): unknown {
-  if (typeof part === 'string') return nameField.test(field) ? withoutPassword(part) : inText(part);
+  if (typeof part === 'string') return nameField.test(field) ? withoutTokens(withoutPassword(part)) : inText(part);
   if (Array.isArray(part)) return part.map((one) => inResult(one, field, owner));
   if (typeof part !== 'object' || part === null || Object.getPrototypeOf(part) !== Object.prototype) return part;
   const { kind, key, definition, hidden, action, old } = part as Fields;
