@@ -65,7 +65,7 @@ export function HolderDialog({ action, name, token, title, verb, done, nameOf, c
     >
       {children}
       <div aria-live="polite">
-        {hasChanged && <Notice tone="warn">The effect has changed since this dialog was opened. Read it again.</Notice>}
+        {hasChanged && <Notice tone="warning">The effect has changed since this dialog was opened. Read it again.</Notice>}
         {preview ? (
           effectsOf(preview, nameOf).map((text) => <p key={text}>{text}</p>)
         ) : (
