@@ -132,15 +132,15 @@ onEveryTarget('the operations on services', (target) => {
     for (const key of [`${home}override/a`, 'conclave/services/1/%zz/instances/a', `${home}policies/a`]) await namespace.put(key, '{}');
     const odd = '{"address":"a","wieght":2,"since":"never","pid":{},"health":[],"metadata":{"__proto__":1e999}}';
     await namespace.put(`${home}instances/__proto__`, odd);
-    await namespace.put(`${home}instances/http://ada:hunter2@a`, '{"address":"http://ada:hunter2@a"}');
-    await ops.services.drain('cart', 'http://a');
+    await namespace.put(`${home}instances/http://ada:hunter2@a?token=hunter2`, '{"address":"http://ada:hunter2@a?token=hunter2"}');
+    await ops.services.drain('cart', 'http://a?token=***');
     const list = await ops.services.list();
     expect(JSON.parse(JSON.stringify(list))).toStrictEqual(list);
     expect(JSON.stringify(list)).not.toContain('hunter2');
     expect(list.problems).toHaveLength(2 * bad.length + 3);
     expect(list.services[0]?.instances).toMatchObject([
       { id: '__proto__', since: null, process: null, health: null, hasLease: false },
-      { id: 'http://a', state: 'draining' },
+      { id: 'http://a?token=***', state: 'draining' },
     ]);
     await namespace.put(`${home}overrides/__proto__`, '{"address":"http://ada:hunter3@a"}');
     await ops.services.restore('cart', '__proto__');
