@@ -46,8 +46,14 @@ const serverOrders: Orders = [
   ['lock-handover', [2, 64]],
 ];
 const clientOrders = serverOrders.filter(([workload]) => workload !== 'lock-handover');
+/** Calls whose time depends on the server and on what the client makes of it. */
+const jointOrders: Orders = [
+  ['stm', [1, 10, 64]],
+  ['stm-of-ten', [1]],
+  ['put-if-absent', [1, 64]],
+];
 
-/** Compares one-member servers with our SDK as the client, then the clients on etcd. */
+/** Compares one-member servers with our SDK as the client, then the clients on etcd, then both together. */
 export async function benchSingle(options: SingleOptions): Promise<readonly Row[]> {
   await using conclave = await launchServer();
   await using etcd = await launchEtcd({ version: options.etcd, flags: ['--quota-backend-bytes', '8589934592'] });
@@ -56,6 +62,8 @@ export async function benchSingle(options: SingleOptions): Promise<readonly Row[
   rows.push(...(await compare('server', [conclave, 'sdk'], [etcd, 'sdk'], serverOrders, options)));
   console.log(`\n# clients: @conclave/sdk / npm etcd3, server: ${etcd.name}`);
   rows.push(...(await compare('client', [etcd, 'sdk'], [etcd, 'etcd3'], clientOrders, options)));
+  console.log(`\n# both: @conclave/sdk on ${conclave.name} / npm etcd3 on ${etcd.name}`);
+  rows.push(...(await compare('both', [conclave, 'sdk'], [etcd, 'etcd3'], jointOrders, options)));
   return rows;
 }
 

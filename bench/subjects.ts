@@ -1,6 +1,6 @@
 import { KV, PutRequest, PutResponse, RangeRequest, RangeResponse } from '@conclave/protocol';
 import { lock } from '@conclave/recipes';
-import { type ConnectOptions, connect, key, type Lease, prefix, put } from '@conclave/sdk';
+import { type ConnectOptions, connect, key, type Lease, prefix, put, putIfAbsent } from '@conclave/sdk';
 import { Client, credentials } from '@grpc/grpc-js';
 import { Etcd3 } from 'etcd3';
 import type { Subject } from './workload.ts';
@@ -19,6 +19,8 @@ export async function openSdk(options: ConnectOptions): Promise<Subject> {
     put: (name, value) => client.put(name, value),
     get: (name, serializable) => client.get(name, { serializable }),
     txn: (name, value) => client.txn().if(key(name).modRevision.equals(1)).else(put(name, value)).commit(),
+    increment: (name) => client.stm(async (tx) => tx.put(name, `${Number((await tx.get(name)) ?? 0) + 1}`)),
+    putIfAbsent: (name, value) => putIfAbsent(client, name, value, { ttlSeconds: 86_400 }),
     async watch(start, onEvent) {
       const { promise: ready, resolve: created } = Promise.withResolvers<void>();
       const subscription = client.watch(prefix(start), { notifyCreated: true }).subscribe({
@@ -49,6 +51,13 @@ async function openEtcd3(address: string): Promise<Subject> {
     put: (name, value) => client.put(name).value(value).exec(),
     get: (name, serializable) => (serializable ? client.get(name).serializable(true).exec() : client.get(name).exec()),
     txn: (name, value) => client.if(name, 'Mod', '==', 1).else(client.put(name).value(value)).commit(),
+    // By default it gives up after three conflicts.
+    increment: (name) =>
+      client.stm({ retries: 100_000 }).transact(async (tx) => tx.put(name).value(Number((await tx.get(name).number()) ?? 0) + 1)),
+    async putIfAbsent(name, value) {
+      const lease = await client.lease(86_400, { autoKeepAlive: false }).grant();
+      await client.if(name, 'Create', '==', 0).then(client.put(name).value(value).lease(lease)).commit();
+    },
     async watch(start, onEvent) {
       const watcher = await client.watch().prefix(start).create();
       watcher.on('put', onEvent);
@@ -83,6 +92,8 @@ async function openGrpc(address: string): Promise<Subject> {
     get: (name, serializable) =>
       call(KV.methods.range.path, RangeRequest.encode, RangeResponse.decode, { key: Buffer.from(name), serializable }),
     txn: unsupported,
+    increment: unsupported,
+    putIfAbsent: unsupported,
     watch: unsupported,
     lockPair: unsupported,
     contendedPair: undefined,

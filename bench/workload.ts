@@ -6,7 +6,18 @@ export interface Order {
   readonly ms: number;
 }
 
-export const workloadNames = ['put', 'get', 'get-serializable', 'txn', 'watch', 'lock', 'lock-handover'] as const;
+export const workloadNames = [
+  'put',
+  'get',
+  'get-serializable',
+  'txn',
+  'watch',
+  'lock',
+  'lock-handover',
+  'stm',
+  'stm-of-ten',
+  'put-if-absent',
+] as const;
 
 export type WorkloadName = (typeof workloadNames)[number];
 
@@ -31,6 +42,10 @@ export interface Subject extends AsyncDisposable {
   get(key: string, serializable: boolean): Promise<unknown>;
   /** Commits a transaction whose condition fails, and puts in the `else` branch. */
   txn(key: string, value: Buffer): Promise<unknown>;
+  /** Adds one to a key in a software transaction. */
+  increment(key: string): Promise<unknown>;
+  /** Writes a key for a day, unless it exists. */
+  putIfAbsent(key: string, value: Buffer): Promise<unknown>;
   /** Calls `onEvent` for every event under the prefix. Resolves when the watch is created. */
   watch(prefix: string, onEvent: () => void): Promise<() => Promise<void>>;
   /** Takes and releases an uncontended lock. */
@@ -64,6 +79,12 @@ function operationOf(subject: Subject, workload: Exclude<WorkloadName, 'watch'>,
       return () => subject.get(key(), true);
     case 'txn':
       return () => subject.txn(key(), value);
+    case 'stm':
+      return () => subject.increment('bench-count');
+    case 'stm-of-ten':
+      return () => Promise.all(Array.from({ length: 10 }, () => subject.increment('bench-count')));
+    case 'put-if-absent':
+      return () => subject.putIfAbsent(`bench-once/${Math.random()}`, value);
     case 'lock':
       return (worker) => subject.lockPair(`bench-lock-${worker}`);
     case 'lock-handover': {

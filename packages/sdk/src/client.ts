@@ -33,6 +33,7 @@ import type { DeleteResult, ListResult, PutResult } from './kv/result.ts';
 import { Scan, type ScanOptions } from './kv/scan.ts';
 import { runStm, type StmOptions } from './kv/stm.ts';
 import type { StmTransaction } from './kv/stm-transaction.ts';
+import type { StmLines } from './kv/stm-turn.ts';
 import type { Integer, Key, Value } from './kv/text.ts';
 import { Txn, type TxnSource } from './kv/txn.ts';
 import { LeaseClient, LeaseRegistry } from './lease/lease-client.ts';
@@ -74,6 +75,7 @@ export interface Core extends TxnSource {
   readonly contextOptions: ContextOptions;
   readonly leases: LeaseRegistry;
   readonly expiryLeases: SharedLeases;
+  readonly stmLines: StmLines;
   readonly watches: WatchHub;
   readonly views: ViewHub;
   /** Work that `drain` waits for. */
@@ -92,6 +94,7 @@ export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: 
     leases,
     expiryLeases: new SharedLeases(leases),
     commitOnce: (marker, ttlSeconds, options) => new OnceCommit({ engine, markers }, marker, ttlSeconds, options).run(),
+    stmLines: new Map(),
     watches: new WatchHub(engine),
     views: new ViewHub(engine, feed),
     work,

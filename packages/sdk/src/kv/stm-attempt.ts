@@ -16,7 +16,7 @@ import { type PutOptions, refuseCallOptions, toPutRequest } from './operation.ts
 import { readRange } from './read-range.ts';
 import { sendTxn } from './send-txn.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
-import { type Key, toText, type Value } from './text.ts';
+import { idOf, type Key, toText, type Value } from './text.ts';
 import { sendOnce, type TxnSource } from './txn.ts';
 
 /** Current state of the keys that an attempt had read when it met a conflict, at one revision. */
@@ -87,7 +87,7 @@ export class StmAttempt implements StmTransaction {
 
   async getBytes(key: Key): Promise<Uint8Array | undefined> {
     const wireKey = this.#key(key);
-    const write = this.#writes.get(nameOf(wireKey));
+    const write = this.#writes.get(idOf(wireKey));
     if (write !== undefined) return write.value;
     return (await this.#read(wireKey)).kv?.value;
   }
@@ -102,15 +102,15 @@ export class StmAttempt implements StmTransaction {
     refuseCallOptions(options);
     const given = toPutRequest(this.#prefix, key, value, options);
     // Only the last write of a key is sent, so it must carry the lease that an earlier one of this body has chosen.
-    const earlier = given.ignoreLease === true ? this.#writes.get(nameOf(wireKey))?.operation.requestPut : undefined;
+    const earlier = given.ignoreLease === true ? this.#writes.get(idOf(wireKey))?.operation.requestPut : undefined;
     const requestPut = earlier === undefined ? given : { ...given, lease: earlier.lease, ignoreLease: earlier.ignoreLease };
-    this.#writes.set(nameOf(wireKey), { key: wireKey, value: requestPut.value, operation: { requestPut } });
+    this.#writes.set(idOf(wireKey), { key: wireKey, value: requestPut.value, operation: { requestPut } });
   }
 
   delete(key: Key, options?: object): void {
     const wireKey = this.#key(key);
     refuseCallOptions(options);
-    this.#writes.set(nameOf(wireKey), { key: wireKey, value: undefined, operation: { requestDeleteRange: { key: wireKey } } });
+    this.#writes.set(idOf(wireKey), { key: wireKey, value: undefined, operation: { requestDeleteRange: { key: wireKey } } });
   }
 
   /**
@@ -130,13 +130,26 @@ export class StmAttempt implements StmTransaction {
       compare: [...guards, ...this.#conditions(reads, writes)],
       success: writes.map(({ operation }) => operation),
       // Reads the current state, and checks whether the guards were the reason.
-      failure: [{ requestTxn: { compare: guards } }, ...reads.map(({ key }) => ({ requestRange: { key } }))],
+      failure: [{ requestTxn: { compare: guards } }, ...rangesOf(reads)],
     };
     if (this.#isOnce && writes.length > 0) return await this.#commitOnce(request, reads);
     return this.#conflictIn(
       await sendTxn(this.#source.engine, request, writes.length === 0 ? 'reads' : 'writes', this.#limit.rest()),
       reads,
     );
+  }
+
+  /** Returns the id of a key that the body has read and written, and that has changed since. Calls that only read a key do not compete. */
+  contestedKey({ kvs }: Found): string | undefined {
+    const isChanged = (id: string): boolean => kvs.get(id)?.modRevision !== this.#reads.get(id)?.kv?.modRevision;
+    return this.#writes.keys().find((id) => kvs.has(id) && isChanged(id));
+  }
+
+  /** Returns the current state of the keys that were read, in one round trip. Undefined if the next attempt would not use it. */
+  async readAgain(): Promise<Found | undefined> {
+    if (!this.#isOneRevision) return undefined;
+    const reads = [...this.#reads.values()];
+    return foundIn(reads, await sendTxn(this.#source.engine, { success: rangesOf(reads) }, 'reads', this.#limit.rest()));
   }
 
   async #commitOnce(request: Init<TxnRequest>, reads: readonly Read[]): Promise<Found | undefined> {
@@ -153,10 +166,9 @@ export class StmAttempt implements StmTransaction {
 
   #conflictIn(response: TxnResponse, reads: readonly Read[]): Found | undefined {
     if (response.succeeded) return undefined;
-    const [guarded, ...found] = response.responses;
+    const [guarded, ...responses] = response.responses;
     if (guarded?.responseTxn?.succeeded !== true) throw guardFailed();
-    const kvs = new Map(reads.map(({ key }, at) => [nameOf(key), found[at]?.responseRange?.kvs[0]]));
-    return { revision: response.header?.revision ?? 0, kvs };
+    return foundIn(reads, { header: response.header, responses });
   }
 
   get #isOneRevision(): boolean {
@@ -187,7 +199,7 @@ export class StmAttempt implements StmTransaction {
   }
 
   #read(key: Uint8Array): Promise<Read> {
-    const name = nameOf(key);
+    const name = idOf(key);
     const asked = this.#asked.get(name);
     if (asked !== undefined) return asked;
     const read = this.#ask(key).then((kv) => {
@@ -200,7 +212,7 @@ export class StmAttempt implements StmTransaction {
   }
 
   async #ask(key: Uint8Array): Promise<WireKeyValue | undefined> {
-    const name = nameOf(key);
+    const name = idOf(key);
     if (this.#found?.kvs.has(name) === true) return this.#found.kvs.get(name);
     if (!this.#isOneRevision || this.#revision !== 0) return await this.#fetch(key);
     if (this.#firstRead !== undefined) {
@@ -225,10 +237,15 @@ export class StmAttempt implements StmTransaction {
   }
 }
 
-function guardFailed(): ConclaveError<'guard-failed'> {
-  return new ConclaveError({ code: 'guard-failed', message: 'a guard of the transaction does not hold', outcome: 'not-applied' });
+function rangesOf(reads: readonly Read[]): Init<RequestOp>[] {
+  return reads.map(({ key }) => ({ requestRange: { key } }));
 }
 
-function nameOf(key: Uint8Array): string {
-  return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
+function foundIn(reads: readonly Read[], { header, responses }: Pick<TxnResponse, 'header' | 'responses'>): Found {
+  const kvs = new Map(reads.map(({ key }, at) => [idOf(key), responses[at]?.responseRange?.kvs[0]]));
+  return { revision: header?.revision ?? 0, kvs };
+}
+
+function guardFailed(): ConclaveError<'guard-failed'> {
+  return new ConclaveError({ code: 'guard-failed', message: 'a guard of the transaction does not hold', outcome: 'not-applied' });
 }

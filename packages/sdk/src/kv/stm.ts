@@ -10,6 +10,7 @@ import { assertGuards, type Comparison } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { type Found, StmAttempt } from './stm-attempt.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
+import { type StmLines, StmTurn } from './stm-turn.ts';
 import { toCounter } from './text.ts';
 import type { TxnSource } from './txn.ts';
 
@@ -49,7 +50,7 @@ const isolations: readonly Isolation[] = ['serializableSnapshot', 'serializable'
 
 /** Runs the body until its writes are committed without a conflict. */
 export async function runStm<T>(
-  source: TxnSource,
+  source: TxnSource & { readonly stmLines: StmLines },
   prefix: KeyPrefix,
   body: (tx: StmTransaction) => T | Promise<T>,
   given: StmOptions | undefined,
@@ -68,25 +69,44 @@ export async function runStm<T>(
   if (toCounter(attemptsMax, 'attemptsMax') === 0) throw invalidArgument('attemptsMax must be 1 or more');
   const limit = new TimeLimit(engine, options);
   const backoff = new Backoff(engine.runtime, retryInitialMs, retryMaxMs);
+  const turn = new StmTurn(engine, source.stmLines);
+  const startedAt = engine.runtime.monotonic();
+  let firstMs: number | undefined;
   let found: Found | undefined;
-  for (let attempts = 1; ; attempts++) {
-    limit.check();
-    const attempt = new StmAttempt(source, prefix, { isolation, guards, once }, limit, found);
-    try {
-      const result = (await resultOf(await body(attempt), () => [engine.closed])) as T;
-      found = await attempt.commit();
-      if (found === undefined) return result;
-    } catch (error) {
-      // The revision of the first read was compacted before the last read. The next attempt uses a newer one.
-      if (!attempt.isCompacted || (isConclaveError(error) && error.outcome !== 'not-applied')) throw error;
-      found = undefined;
+  /** Set for an attempt that begins right after a conflict, with the values that the failed commit has read. */
+  let isRepeat = false;
+  try {
+    for (let attempts = 1; ; attempts++) {
+      limit.check();
+      const attempt = new StmAttempt(source, prefix, { isolation, guards, once }, limit, found);
+      try {
+        const result = (await resultOf(await body(attempt), () => [engine.closed])) as T;
+        found = await attempt.commit();
+        if (found === undefined) return result;
+      } catch (error) {
+        // The revision of the first read was compacted before the last read. The next attempt uses a newer one.
+        if (!attempt.isCompacted || (isConclaveError(error) && error.outcome !== 'not-applied')) throw error;
+        found = undefined;
+      }
+      if (attempts >= attemptsMax) throw conflict(attempts);
+      firstMs ??= engine.runtime.monotonic() - startedAt;
+      const key = found && attempt.contestedKey(found);
+      if (isRepeat) {
+        isRepeat = false;
+        turn.pass();
+        // Pauses for two attempts, so that `attemptsMax` outlasts a burst of other writes. After the pause, the values of busy keys are
+        // outdated. The commit that fails with them reads all keys in one round trip.
+        await pause(engine, Math.min(backoff.next() + backoff.next(), Math.max(0, limit.remainingMs)), limit.signal);
+      } else if (key === undefined || turn.take(key)) isRepeat = true;
+      else {
+        // The holder's attempt should take about as long as this call's first one.
+        await turn.wait(Math.min(2 * firstMs + retryInitialMs, 2 * retryMaxMs), limit);
+        // The previous holder's result would save this read, but leave other processes no time to write.
+        found = await attempt.readAgain();
+      }
     }
-    if (attempts >= attemptsMax) throw conflict(attempts);
-    // After a pause, the values of busy keys are outdated. The commit that fails with them reads all keys in one round trip, and the next
-    // attempt uses those at once.
-    if (attempts % 2 === 1) continue;
-    // Pauses for both attempts, so that `attemptsMax` outlasts a burst of other writes.
-    await pause(engine, Math.min(backoff.next() + backoff.next(), Math.max(0, limit.remainingMs)), limit.signal);
+  } finally {
+    turn.pass();
   }
 }
 
