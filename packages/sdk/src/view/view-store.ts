@@ -30,8 +30,9 @@ export class ViewStore {
     return this.#content.kvs.size;
   }
 
-  get(key: Uint8Array): KeyValue | undefined {
-    return this.#content.kvs.get(idOf(key));
+  /** @param id - id of the key without the namespace */
+  get(id: string): KeyValue | undefined {
+    return this.#content.kvs.get(id);
   }
 
   values(): IterableIterator<KeyValue> {
@@ -47,7 +48,7 @@ export class ViewStore {
   apply(event: Event): ViewChange | undefined {
     const wire = event.kv as WireKeyValue;
     const revision = BigInt(wire.modRevision);
-    const id = idOf(wire.key);
+    const id = idOf(this.#prefix.strip(wire.key));
     const old = this.#content.kvs.get(id);
     if (event.type === EventType.DELETE) {
       if (old === undefined) return undefined;
@@ -76,7 +77,7 @@ export class ViewStore {
     const written: ViewChange[] = [];
     for (const wires of ranges) {
       await slices.each(wires, (wire) => {
-        const id = idOf(wire.key);
+        const id = idOf(this.#prefix.strip(wire.key));
         const old = before.get(id);
         const isKnown = old !== undefined && isSame(old, wire);
         const kv = isKnown ? old : new KeyValue(wire, this.#prefix);

@@ -3,11 +3,11 @@ import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { KnownOptions } from '../known-options.ts';
-import type { KeyPrefix, WireRange } from '../kv/key-range.ts';
+import { type KeyPrefix, type WireRange, wholeStore } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import type { PinnedList } from '../kv/pinned-list.ts';
 import { readRevision } from '../kv/read-range.ts';
-import { assertAtLeast, type Key, noBytes, toCounter } from '../kv/text.ts';
+import { assertAtLeast, idOf, type Key, noBytes, toCounter } from '../kv/text.ts';
 import type { Feed, FeedSink, FeedSource } from '../rx/feed.ts';
 import { liveState } from '../rx/live-value.ts';
 import type { Slices } from '../timing/slices.ts';
@@ -25,6 +25,9 @@ const readOptions = new KnownOptions<ViewReadOptions>('a read of a view', {
   atLeast: true,
   maxStaleMs: true,
 });
+
+/** Matches a key that is its own id. Converting it to bytes would take several times as long as finding it. */
+const ascii = /^[ -~]+$/;
 
 /** Components and settings of a view. */
 export interface ViewInit {
@@ -46,7 +49,9 @@ export interface ViewInit {
 export class View<IndexName extends string = string> implements AsyncDisposable {
   readonly #init: ViewInit;
   readonly #store: ViewStore;
-  readonly #ranges: readonly KeyRange[];
+  readonly #prefixId: string;
+  /** Targets as ids of stored keys, which sort as their bytes do. */
+  readonly #ranges: readonly { readonly start: string; readonly end: string | undefined }[];
   readonly #follower: ViewFollower;
   readonly #waiters: RevisionWaiters;
   readonly #followers = new Set<ChangeFollower>();
@@ -63,7 +68,9 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
     this.#init = init;
     this.#waiters = new RevisionWaiters(init.engine.runtime);
     this.#store = new ViewStore(init.prefix, init.indexes);
-    this.#ranges = init.ranges.map(({ key, rangeEnd }) => KeyRange.fromWire(key, rangeEnd));
+    this.#prefixId = idOf(init.prefix.bytes);
+    const ranges = init.ranges.map(({ key, rangeEnd }) => KeyRange.fromWire(key, rangeEnd));
+    this.#ranges = ranges.map(({ start, end }) => ({ start: idOf(start), end: end && idOf(end) }));
     const sink: FollowerSink = {
       onList: (list, askedAt, slices) => this.#onList(list, askedAt, slices),
       onEvents: (events, revision) => this.#onEvents(events, revision),
@@ -114,9 +121,15 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   get(key: Key, options?: ViewReadOptions): KeyValue | undefined | Promise<KeyValue | undefined> {
     if (options !== undefined) return this.reach(options).then(() => this.get(key));
     this.#assertUsable();
-    const bytes = this.#init.prefix.key(key);
-    if (!this.#ranges.some((range) => range.contains(bytes))) throw invalidArgument('the key is not among the targets of the view');
-    return this.#store.get(bytes);
+    const id = typeof key === 'string' && ascii.test(key) ? key : idOf(wholeStore.key(key));
+    const found = this.#store.get(id);
+    if (found === undefined) this.#assertTarget(this.#prefixId + id);
+    return found;
+  }
+
+  #assertTarget(storedId: string): void {
+    if (!this.#ranges.some(({ start, end }) => storedId >= start && (end === undefined || storedId < end)))
+      throw invalidArgument('the key is not among the targets of the view');
   }
 
   /**
