@@ -74,7 +74,6 @@ export interface Core extends TxnSource {
   readonly endpoints: EndpointSync;
   readonly contextOptions: ContextOptions;
   readonly leases: LeaseRegistry;
-  readonly expiryLeases: SharedLeases;
   readonly stmLines: StmLines;
   readonly watches: WatchHub;
   readonly views: ViewHub;
@@ -92,7 +91,6 @@ export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: 
     endpoints,
     contextOptions,
     leases,
-    expiryLeases: new SharedLeases(leases),
     commitOnce: (marker, ttlSeconds, options) => new OnceCommit({ engine, markers }, marker, ttlSeconds, options).run(),
     stmLines: new Map(),
     watches: new WatchHub(engine),
@@ -135,8 +133,7 @@ class NamespaceView implements Namespace {
 
   put(key: Key, value: Value, options?: PutOptions & WriteOptions & ExpiryOptions): Promise<PutResult> {
     if (!hasTtl(options) || hasLease(options)) return this.#kv.put(key, value, options);
-    const write = putExpiring(this, { key, value, namespace: this.#prefix.bytes, leases: this.#core.expiryLeases }, options);
-    return write.finally(this.#core.addWrite('a put', key));
+    return putExpiring(this, { key, value }, options).finally(this.#core.addWrite('a put', key));
   }
 
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined> {

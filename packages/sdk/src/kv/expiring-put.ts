@@ -56,7 +56,8 @@ const putIfAbsentOptions = new KnownOptions<PutIfAbsentOptions>('putIfAbsent', {
  * need to tell them apart.
  *
  * With `ttlSeconds`, the call reads the key first, so a refused attempt usually costs only that read. Attempts that race for an absent key
- * each cost a lease, which the losers revoke.
+ * each cost a lease, which the losers revoke. From an hour on, a client's first key in a minute has the exact time. Further ones share
+ * leases, and can last a minute longer.
  *
  * @throws ConclaveError `invalid-argument`, `permission-denied`, `unavailable`, `deadline-exceeded`, …
  * @example
@@ -78,11 +79,7 @@ export async function putIfAbsent(
   return await writeIfAbsent(client.background, { key, value }, given).finally(client.context.addWrite('a put', key));
 }
 
-async function writeIfAbsent(
-  client: Namespace,
-  { key, value }: Pick<ExpiringPut, 'key' | 'value'>,
-  given: PutIfAbsentOptions,
-): Promise<boolean> {
+async function writeIfAbsent(client: Namespace, { key, value }: ExpiringPut, given: PutIfAbsentOptions): Promise<boolean> {
   const keyBytes = toBytes(copyOfBytes(key), 'a key');
   const valueBytes = toValueBytes(copyOfBytes(value), key);
   const rest = restOf(client, given);
@@ -96,8 +93,8 @@ async function writeIfAbsent(
   if (hasLease(given)) throw ttlBesideLease();
   // Most attempts during a cooldown are refused. This read spares each of them a grant and a revocation.
   if ((await client.list(keyBytes, { countOnly: true, ...rest() })).count > 0) return false;
-  // The lease is never shared, because the call knows its own write by it.
-  return await underNewLease(client, given.ttlSeconds, rest, async (lease) => {
+  // The call knows its own write by the lease, so no other write of this key may have the same one.
+  return await underLease(client, { kind: 'putIfAbsent', key: keyBytes, ttlSeconds: given.ttlSeconds, rest }, async (lease) => {
     try {
       const result = await putUnder(lease).else(get(keyBytes)).commit(rest());
       // A proxy may have sent the request twice, and then the first copy wrote the key.
@@ -130,14 +127,12 @@ async function appearsUnder(
 interface ExpiringPut {
   readonly key: Key;
   readonly value: Value;
-  readonly namespace: Uint8Array;
-  readonly leases: SharedLeases;
 }
 
 /** Implements `put` with the option `ttlSeconds`. */
 export async function putExpiring(
   client: Namespace,
-  { key, value, namespace, leases }: ExpiringPut,
+  { key, value }: ExpiringPut,
   options: PutOptions & WriteOptions & { readonly ttlSeconds: number },
 ): Promise<PutResult> {
   putOptions.check(notLease(options));
@@ -146,9 +141,30 @@ export async function putExpiring(
   const ownKey = copyOfBytes(key);
   const ownValue = copyOfBytes(value);
   const rest = restOf(client, options);
-  const write = (lease: PutOptions['lease']): Promise<PutResult> => client.put(ownKey, ownValue, { ...others, ...rest(), lease });
-  const need = { group: `${ttlSeconds} ${idOf(namespace)}`, key: idOf(toBytes(ownKey)), ttlSeconds, sharingSeconds };
-  const shared = await sharedLease(leases, need, rest()).catch(failBeforeWrite);
+  const write = (lease: HeldLease): Promise<PutResult> => client.put(ownKey, ownValue, { ...others, ...rest(), lease });
+  return await underLease(client, { kind: 'put', key: toBytes(ownKey), ttlSeconds, rest }, write);
+}
+
+interface ExpiringWrite {
+  /** The two kinds never share a lease, or `putIfAbsent` could take the key of a `put` for its own. */
+  readonly kind: 'put' | 'putIfAbsent';
+  readonly key: Uint8Array;
+  readonly ttlSeconds: number;
+  rest(this: void): RequestOptions;
+}
+
+/** Writes under a shared lease if the key may have one, and otherwise under its own. */
+async function underLease<Result>(
+  client: Namespace,
+  { kind, key, ttlSeconds, rest }: ExpiringWrite,
+  write: (lease: HeldLease) => Promise<Result>,
+): Promise<Result> {
+  const leases = client.lease.expiring;
+  const need = { group: `${kind} ${ttlSeconds} ${idOf(client.context.prefix)}`, key: idOf(key), ttlSeconds, sharingSeconds };
+  // A cooldown that is set again each day would otherwise end a minute later each time.
+  const isAlone =
+    ttlSeconds < sharedTtlSecondsMin || ttlSeconds > sharedTtlSecondsMax || (kind === 'putIfAbsent' && leases.standsAlone(need));
+  const shared = isAlone ? undefined : await sharedLease(leases, need, rest()).catch(failBeforeWrite);
   if (shared === undefined) return await underNewLease(client, ttlSeconds, rest, write);
   try {
     return await write({ id: shared, assertHeld() {} });
@@ -162,9 +178,8 @@ export async function putExpiring(
   }
 }
 
-/** Returns the id of a shared lease, or undefined if the key needs one of its own. */
+/** Returns the id of a shared lease, or undefined if its grant by another call has failed. */
 async function sharedLease(leases: SharedLeases, need: LeaseNeed, options: RequestOptions): Promise<bigint | undefined> {
-  if (need.ttlSeconds < sharedTtlSecondsMin || need.ttlSeconds > sharedTtlSecondsMax) return undefined;
   const limit = new TimeLimit(leases.engine, options);
   limit.check();
   const joined = leases.join(need);

@@ -19,6 +19,7 @@ import { type Granted, Lease, type LeaseHolder, type LeaseKind, type LeaseState 
 import { LeaseKeeper } from './lease-keeper.ts';
 import { renewOnce } from './manual-renewal.ts';
 import { PendingRevocations } from './pending-revocations.ts';
+import { SharedLeases } from './shared-leases.ts';
 import { ShutdownHooks } from './shutdown-hooks.ts';
 
 const concurrentCallsMax = 64;
@@ -60,6 +61,8 @@ export interface LeaseInfo {
 export class LeaseRegistry implements LeaseHolder {
   readonly shutdownHooks: ShutdownHooks;
   readonly idle: IdleLeases;
+  /** Leases of keys with a long `ttlSeconds`. */
+  readonly expiring: SharedLeases;
   readonly pendingRevocations: PendingRevocations;
   /** Limits the concurrent requests of sessions, of which a client may have thousands. */
   readonly gate: Gate = new Gate(concurrentCallsMax);
@@ -73,6 +76,7 @@ export class LeaseRegistry implements LeaseHolder {
     this.shutdownHooks = new ShutdownHooks(engine);
     this.pendingRevocations = new PendingRevocations(this, concurrentCallsMax);
     this.#keeper = new LeaseKeeper(engine);
+    this.expiring = new SharedLeases(this);
     this.idle = new IdleLeases(engine, this.#keeper, async (wanted) => new Lease(engine.runtime, this, await this.grantUnkept(wanted, {})));
     engine.attach(this);
     engine.restoreDetector.subscribe(() => {
@@ -338,6 +342,11 @@ export class LeaseClient {
   constructor(registry: LeaseRegistry, prefix: KeyPrefix) {
     this.#registry = registry;
     this.#prefix = prefix;
+  }
+
+  /** @internal */
+  get expiring(): SharedLeases {
+    return this.#registry.expiring;
   }
 
   /** @internal Gives the engine to code that has only a `Namespace`. */

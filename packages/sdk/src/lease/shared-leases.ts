@@ -1,6 +1,6 @@
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { elapsedMs, type Instant, now } from './instant.ts';
-import type { LeaseRegistry } from './lease-client.ts';
 
 /** For each write of a user other than root, etcd checks the permission for every key of the lease. */
 const keysPerLeaseMax = 128;
@@ -22,8 +22,16 @@ export interface SharedLease {
   isUsed: boolean;
 }
 
+/** Parts of the client's registry of leases that the pool uses. */
+interface Registry {
+  readonly engine: Engine;
+  grantUnkept(ttlSeconds: number, options: RequestOptions): Promise<{ readonly id: bigint }>;
+  revokeId(id: bigint, options: undefined): Promise<void>;
+}
+
 interface Current {
-  readonly granted: Promise<SharedLease>;
+  /** Undefined while the group has had only one key, which has a lease of its own. */
+  readonly granted: Promise<SharedLease> | undefined;
   /** Taken before the grant was sent. */
   readonly since: Instant;
   readonly sharingSeconds: number;
@@ -33,15 +41,26 @@ interface Current {
 /** Leases that expiring keys share. They are never renewed, so the keys disappear even if the client stops. */
 export class SharedLeases {
   readonly engine: Engine;
-  readonly #registry: LeaseRegistry;
+  readonly #registry: Registry;
   /** By group, oldest first. */
   readonly #leases = new Map<string, Current>();
   /** Number of callers that may still need the current lease, by group. */
   readonly #borrowers = new Map<string, number>();
 
-  constructor(registry: LeaseRegistry) {
+  constructor(registry: Registry) {
     this.engine = registry.engine;
     this.#registry = registry;
+  }
+
+  /**
+   * Returns whether a key needs a lease of its own to have an exact time and a lease that is new to it: it is the first of its group
+   * within `sharingSeconds`, or has had the group's lease already.
+   */
+  standsAlone(need: LeaseNeed): boolean {
+    const current = this.#leases.get(need.group);
+    if (current !== undefined && !this.#isOld(current)) return current.keys.has(need.key);
+    this.#begin(need, undefined);
+    return true;
   }
 
   /** Returns the group's lease if it lasts at least `ttlSeconds` from now, and has room for the key. */
@@ -53,12 +72,11 @@ export class SharedLeases {
   }
 
   /** Gives the group a new lease. Other calls may wait for the grant, so no signal cancels it. */
-  grant({ group, key, ttlSeconds, sharingSeconds }: LeaseNeed, deadlineMs?: number): Promise<SharedLease> {
-    this.forget(group);
-    this.#dropOld();
+  grant(need: LeaseNeed, deadlineMs?: number): Promise<SharedLease> {
+    const { group, ttlSeconds, sharingSeconds } = need;
     const since = now(this.engine.runtime);
     const granted = this.#registry.grantUnkept(ttlSeconds + sharingSeconds, { deadlineMs }).then(({ id }) => ({ id, isUsed: false }));
-    this.#leases.set(group, { granted, since, sharingSeconds, keys: new Set([key]) });
+    this.#begin(need, granted, since);
     granted.catch(() => this.#leases.get(group)?.granted === granted && this.forget(group));
     return granted;
   }
@@ -88,6 +106,12 @@ export class SharedLeases {
     if (lease === undefined || lease.isUsed || this.#borrowers.has(group) || this.#leases.get(group) !== current) return;
     this.forget(group);
     await this.#registry.revokeId(lease.id, undefined);
+  }
+
+  #begin({ group, key, sharingSeconds }: LeaseNeed, granted: Current['granted'], since = now(this.engine.runtime)): void {
+    this.forget(group);
+    this.#dropOld();
+    this.#leases.set(group, { granted, since, sharingSeconds, keys: new Set([key]) });
   }
 
   #dropOld(): void {

@@ -1,7 +1,7 @@
 import { compileFunction } from 'node:vm';
 import { lock, tryLock } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, get, json, key, type Middleware, put, putIfAbsent, type WatchEvent } from '@conclave/sdk';
+import { type Client, get, isRetryable, json, key, type Middleware, prefix, put, putIfAbsent, type WatchEvent } from '@conclave/sdk';
 import { pause } from '@conclave/sdk/internal';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { BlockChecklist, captureWarnings, eventually, readBlocks } from '@conclave/testkit';
@@ -139,44 +139,52 @@ describe('in virtual time', () => {
     expect(await exists('key')).toBe(true);
   });
 
-  test('under lost responses, late requests and releases, each true is one write, and no false hides one', async () => {
-    const leader = await store.leader();
-    const changes = store.record<WatchEvent>(other.watch('seat'));
-    const results = new Map<string, boolean | string>();
-    const faults = [
-      () => store.disconnect(client),
-      () => {
-        // The request reaches the leader after its connection has broken.
-        store.pause(leader);
-        store.runtime.timer(20, () => store.disconnect(client));
-        store.runtime.timer(300, () => store.resume(leader));
-      },
-    ];
-    for (const [at, fault] of faults.entries()) {
-      for (const releaseMs of [undefined, 5, 50, 350]) {
-        for (let faultMs = 0; faultMs < 8; faultMs += 0.5) {
-          const id = `${at}/${releaseMs}/${faultMs}`;
-          const writer = await clientWith(async () => {
-            store.runtime.timer(faultMs, () => fault());
-            if (releaseMs !== undefined)
-              store.runtime.timer(releaseMs, () => void other.delete('seat').then(() => other.put('seat', 'next')));
-          });
-          client = writer;
-          results.set(id, await store.run(putIfAbsent(writer, 'seat', id, { ttlSeconds: 600 }).catch(({ outcome }) => outcome)));
-          await store.advance(3_000);
-          await store.run(other.delete('seat'));
-          await store.run(writer.close());
+  test.each([600, 86_400])(
+    'under lost responses, late requests and releases, each true is one write, and no false hides one (%i s)',
+    async (ttlSeconds) => {
+      const leader = await store.leader();
+      const changes = store.record<WatchEvent>(other.watch('seat'));
+      const results = new Map<string, boolean | string>();
+      const faults = [
+        () => store.disconnect(client),
+        () => {
+          // The request reaches the leader after its connection has broken.
+          store.pause(leader);
+          store.runtime.timer(20, () => store.disconnect(client));
+          store.runtime.timer(300, () => store.resume(leader));
+        },
+      ];
+      for (const [at, fault] of faults.entries()) {
+        for (const releaseMs of [undefined, 5, 50, 350]) {
+          for (let faultMs = 0; faultMs < 8; faultMs += 0.5) {
+            const id = `${at}/${releaseMs}/${faultMs}`;
+            let isArmed = false;
+            const writer = await clientWith(async () => {
+              if (!isArmed) return;
+              store.runtime.timer(faultMs, () => fault());
+              if (releaseMs !== undefined)
+                store.runtime.timer(releaseMs, () => void other.delete('seat').then(() => other.put('seat', 'next')));
+            });
+            client = writer;
+            // With a day, the next key gets a shared lease.
+            await store.run(putIfAbsent(writer, id, '', { ttlSeconds }));
+            isArmed = true;
+            results.set(id, await store.run(putIfAbsent(writer, 'seat', id, { ttlSeconds }).catch(({ outcome }) => outcome)));
+            await store.advance(3_000);
+            await store.run(other.delete('seat'));
+            await store.run(writer.close());
+          }
         }
       }
-    }
-    const allowed: Record<string, number[]> = { true: [1], false: [0], 'not-applied': [0], unknown: [0, 1] };
-    for (const [id, result] of results)
-      expect(allowed[`${result}`], `${id} is ${result}`).toContain(changes.values.filter(({ value }) => value === id).length);
-    // Without a release, only a write that has had no effect stays unknown.
-    const hidden = [...results].filter(([id, result]) => id.includes('undefined') && result === 'unknown');
-    expect(changes.values.filter(({ value }) => hidden.some(([id]) => id === value))).toEqual([]);
-    expect([...results.values()]).toEqual(expect.arrayContaining([true, 'unknown']));
-  });
+      const allowed: Record<string, number[]> = { true: [1], false: [0], 'not-applied': [0], unknown: [0, 1] };
+      for (const [id, result] of results)
+        expect(allowed[`${result}`], `${id} is ${result}`).toContain(changes.values.filter(({ value }) => value === id).length);
+      // Without a release, only a write that has had no effect stays unknown.
+      const hidden = [...results].filter(([id, result]) => id.includes('undefined') && result === 'unknown');
+      expect(changes.values.filter(({ value }) => hidden.some(([id]) => id === value))).toEqual([]);
+      expect([...results.values()]).toEqual(expect.arrayContaining([true, 'unknown']));
+    },
+  );
 
   test('an stm keeps the time of a key with ignoreLease', async () => {
     await store.run(client.put('count', '1', { ttlSeconds: 60 }));
@@ -234,13 +242,51 @@ describe('in virtual time', () => {
       expect(await store.run(other.lease.list())).toHaveLength(3);
     });
 
-    test('other namespaces, other times, shorter times and putIfAbsent do not share', async () => {
+    test('other namespaces, other times and shorter times do not share, nor does putIfAbsent with put', async () => {
       await store.run(client.put('a', '', hour));
       await store.run(client.namespace('shop/').put('a', '', hour));
       await store.run(client.put('b', '', { ttlSeconds: 3_601 }));
       for (const key of ['c', 'd']) await store.run(client.put(key, '', { ttlSeconds: 3_599 }));
       for (const key of ['e', 'f']) await store.run(putIfAbsent(client, key, '', hour));
       expect(await store.run(other.lease.list())).toHaveLength(7);
+    });
+
+    test('putIfAbsent shares from its second key on, and no key ends early', async () => {
+      for (let second = 0; second < 59; second++) {
+        await store.run(putIfAbsent(client, `${second}`, '', hour));
+        await store.advance(990);
+      }
+      expect(await store.run(other.lease.list())).toHaveLength(2);
+      await store.advance(3_598_000);
+      expect(await exists('58')).toBe(true);
+      await store.advance(63_000);
+      expect(await exists('58')).toBe(false);
+    });
+
+    test('a lone cooldown has its exact time each time', async () => {
+      for (let round = 0; round < 2; round++) {
+        expect(await store.run(putIfAbsent(client, 'reminded', '', hour))).toBe(true);
+        expect((await store.run(other.lease.timeToLive(await leaseOf('reminded'))))?.grantedTtlSeconds).toBe(3_600);
+        await store.advance(3_602_000);
+      }
+    });
+
+    test('one of many racing calls of putIfAbsent wins, also beside a shared lease and after a delete', async () => {
+      for (const key of ['a', 'b']) await store.run(putIfAbsent(client, key, '', hour));
+      for (let round = 0; round < 3; round++) {
+        const results = await store.run(Promise.all(Array.from({ length: 10 }, (_, at) => putIfAbsent(client, 'race', `${at}`, hour))));
+        const stored = await store.run(other.get('race'));
+        expect(results.flatMap((isWritten, at) => (isWritten ? `${at}` : []))).toEqual([stored?.value]);
+        await store.run(other.delete('race'));
+      }
+      expect(await exists('b')).toBe(true);
+    });
+
+    test('putIfAbsent goes on after its shared lease was revoked', async () => {
+      for (const key of ['a', 'b']) await store.run(putIfAbsent(client, key, '', hour));
+      await store.run(other.lease.revoke(await leaseOf('b')));
+      expect(await store.run(putIfAbsent(client, 'c', '', hour))).toBe(true);
+      expect(await exists('c')).toBe(true);
     });
 
     test('a failed write leaves the lease to the other keys', async () => {
@@ -276,7 +322,9 @@ describe('in virtual time', () => {
     function documented<T>(name: string, client: Client): T {
       const block = new BlockChecklist(readBlocks('docs/guides/expiring-keys.md')).containing(`async function ${name}`);
       const code = block.slice(block.indexOf('async function'), block.indexOf('console.log'));
-      return compileFunction(`${code}\nreturn ${name};`, [], { contextExtensions: [{ client, get, key, put, putIfAbsent }] })() as T;
+      return compileFunction(`${code}\nreturn ${name};`, [], {
+        contextExtensions: [{ client, console, get, isRetryable, key, put, putIfAbsent }],
+      })() as T;
     }
     const handlerOf = (client: Client) => documented<(id: string, work: () => Promise<string>) => Promise<unknown>>('handleOnce', client);
     const counterOf = (client: Client) => documented<(user: string) => Promise<number>>('countFailure', client);
@@ -289,6 +337,29 @@ describe('in virtual time', () => {
       expect(await store.run(request())).toBe('result 1');
       await store.advance(3_600_000);
       expect(await store.run(request())).toBe('result 1');
+    });
+
+    test('under broken connections and changes of leader, every answer to a request is its stored result', async () => {
+      const answers = new Map<string, Set<unknown>>();
+      let runs = 0;
+      const request = async (by: Client, id: string): Promise<void> => {
+        const send = () => handlerOf(by)(id, async () => `result ${++runs}`).catch(() => undefined);
+        let answer = await send();
+        for (; answer === undefined; answer = await send()) await pause(store, 5_000);
+        answers.getOrInsert(id, new Set()).add(answer);
+      };
+      const requests: Promise<void>[] = [];
+      for (let at = 0; at < 150; at++) {
+        requests.push(request(client, `${at}`), request(at % 2 === 0 ? client : other, `${at}`));
+        if (at % 3 === 0) store.runtime.timer(at % 23, () => store.disconnect(client));
+        if (at % 50 === 25) await store.restart(await store.leader());
+        await store.advance(30);
+      }
+      await store.run(Promise.all(requests), { deadlineMs: 300_000 });
+      const { kvs } = await store.run(other.list(prefix('cart/results/')));
+      expect(answers).toEqual(new Map(kvs.map(({ key, value }) => [key.slice('cart/results/'.length), new Set([value])])));
+      expect(runs).toBe(150);
+      expect(new Set(kvs.map(({ lease }) => lease)).size).toBeLessThan(50);
     });
 
     test('a request runs again after its worker has died', async () => {
