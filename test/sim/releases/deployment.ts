@@ -1,5 +1,5 @@
 import type { Client } from '@conclave/sdk';
-import type { ConclaveServer } from '@conclave/server';
+import type { ConclaveServer, ServerOptions } from '@conclave/server';
 import type { Disk, DiskFile } from '@conclave/server/internal';
 import { Random, VirtualRuntime } from '@conclave/testing';
 import { Machine, type SimulatedBackend, SimulatedCalls, SimulatedDisk, type SimulatedPeers } from '@conclave/testing/simulation';
@@ -17,6 +17,8 @@ export interface DeploymentOptions {
   readonly roundTripMs: number;
   /** Default: 3. */
   readonly members?: number;
+  /** Options of every member. Default: none. */
+  readonly server?: Pick<ServerOptions, 'advertise' | 'bcryptCost'>;
 }
 
 export interface ClientPlace {
@@ -53,7 +55,7 @@ export class Deployment {
     this.calls = new SimulatedCalls(this.time, { delayMs: () => 0 });
     const link = { isCut: false, loss: 0, duplication: 0, delayMs: [roundTripMs / 2, roundTripMs / 2] } as const;
     this.peers = new product.SimulatedPeers({ random: this.random, quantumMs, link: () => link });
-    this.hosts = Array.from({ length: members }, () => new Host(this, this.#addMachine()));
+    this.hosts = Array.from({ length: members }, () => new Host(this, this.#addMachine(), options.server));
   }
 
   get now(): number {
@@ -145,9 +147,11 @@ export class Host {
   readonly #deployment: Deployment;
   readonly #disk: SimulatedDisk;
   readonly #state: SimulatedBackend;
+  readonly #options: DeploymentOptions['server'];
   #flushedBytes = 0;
 
-  constructor(deployment: Deployment, machine: Machine) {
+  constructor(deployment: Deployment, machine: Machine, options: DeploymentOptions['server']) {
+    this.#options = options;
     this.#deployment = deployment;
     this.machine = machine;
     const waitMs = (): number => Math.max(this.flushMs, this.pausedUntil - deployment.now);
@@ -163,6 +167,7 @@ export class Host {
     const { machine } = this;
     const peerUrlsOf = ({ name }: Machine): string[] => [`http://${name}:2380`];
     this.server = await product.startServer({
+      ...this.#options,
       name: machine.name,
       runtime: machine.boot(),
       network: calls.networkOf(machine),
