@@ -1,5 +1,5 @@
 import { type Comparison, isConclaveError, type RequestOptions } from '@conclave/sdk';
-import { retry, withCaller, within } from '@conclave/sdk/internal';
+import { retry, withCaller } from '@conclave/sdk/internal';
 import { toRevision } from '../core/arguments.ts';
 import { writtenBeforeDrained } from '../core/closing.ts';
 import { invalidArgument, wrapWithOutcome } from '../core/errors.ts';
@@ -56,8 +56,6 @@ export interface OwnerLock {
 type Checked<Options> = Options & { readonly token?: bigint | undefined };
 
 const ownerCharactersMax = 1_000;
-/** Longest time for which an unlock waits for the end of the lease, after the lock is free. */
-const revokeMsMax = 1_000;
 const { ttlSeconds, signal, timeoutMs } = shared;
 const owner = required(
   rule(
@@ -118,13 +116,7 @@ async function release(claim: OwnerClaim, options: UnlockOptions): Promise<boole
   // Keys that only have their turn are deleted too, because a failed call may still have its move under way. A live call queues again.
   for (;;) {
     const { result, mayHaveRemoved } = await remove(claim, entry, rest());
-    // A lease without keys blocks nobody, so it may also be left to expire.
-    if (result === 'removed' && entry.isHeld)
-      await within(
-        client.runtime,
-        revokeMsMax,
-        client.lease.revoke(entry.kvs[0].lease).catch(() => undefined),
-      );
+    if (result === 'removed' && entry.isHeld) claim.discard(entry.kvs[0].lease);
     if (typeof result === 'string') return entry.isHeld && entry.isWhole && (result === 'removed' || mayHaveRemoved);
     entry = result;
   }

@@ -122,10 +122,8 @@ export class OwnerCall {
       .then(...kvs.map((kv) => put(kv.key, value, { lease })))
       .else(get(first.key))
       .commit();
-    // A lease without keys blocks nobody, so it may also be left to expire.
-    const discard = (id: bigint): Promise<void> => client.lease.revoke(id).catch(() => undefined);
-    if (result.succeeded && isHeld) void discard(first.lease);
-    if (!result.succeeded && result.responses[0]?.lease !== lease) void discard(lease);
+    if (result.succeeded && isHeld) this.#claim.discard(first.lease);
+    if (!result.succeeded && result.responses[0]?.lease !== lease) this.#claim.discard(lease);
     return result.succeeded ? lease : undefined;
   }
 

@@ -13,9 +13,14 @@ import {
   prefix,
   type RequestOptions,
 } from '@conclave/sdk';
+import { within } from '@conclave/sdk/internal';
+import { beforeClose } from '../core/closing.ts';
 import { askerFields, type Ownership, ownershipIn } from './holder.ts';
 import { fullName } from './nesting.ts';
 import type { Target } from './target.ts';
+
+/** Longest time for which a closing client waits for the revocation of a lease without keys. */
+const revokeMsMax = 1_000;
 
 /** Oldest key of each queue of a lock; undefined for an empty queue. */
 export type Heads = readonly (KeyValue | undefined)[];
@@ -101,6 +106,14 @@ export class OwnerClaim {
     const ownership = first && ownershipIn(first.value);
     if (first === undefined || ownership === undefined) return 'ended';
     return { ...ownership, kvs: [first, ...rest], isWhole: isWhole && left.length === kvs.length };
+  }
+
+  /** Revokes a lease in the background. No key may be on it, or on its way there. It then blocks nobody, so a failure is ignored. */
+  discard(lease: bigint): void {
+    const { client } = this;
+    const letClose = beforeClose(client, () => undefined);
+    const revoked = client.lease.revoke(lease).catch(() => undefined);
+    void within(client.runtime, revokeMsMax, revoked).finally(letClose);
   }
 
   #overlapError(held: KeyValue): ConclaveError {
