@@ -24,10 +24,10 @@ test('outlives its client, ends after its time, and is then a new lock', async (
   const first = await c.run(lock(one, 'cart', ada));
   const [kv] = await keys();
   expect(kv?.key).toBe(`cart/${kv?.lease.toString(16)}`);
-  expect(await c.run(two.lease.list())).toEqual([kv?.lease]);
   expect(JSON.parse(JSON.stringify(first))).toEqual({ name: 'cart', owner: 'ada', token: `${first.token}` });
   await c.run(one.drain().then(() => one.close()));
   await c.advance(119_000);
+  expect(await c.run(two.lease.list())).toEqual([kv?.lease]);
   expect(await c.run(writes(two, first))).toBe(true);
   await c.advance(3_000);
   expect(await isTaken('cart')).toBe(false);
@@ -61,6 +61,8 @@ test('is unlocked only by its owner, and leaves nothing behind', async () => {
   expect(await c.run(unlock(one, ['a', 'b'], { owner: 'ada' }))).toBe(true);
   expect(await c.run(unlock(one, ['a', 'b'], { owner: 'ada' }))).toBe(false);
   expect(await keys()).toEqual([]);
+  // The client has kept its short lease, which now expires.
+  await c.advance(11_000);
   expect(await c.run(two.lease.list())).toEqual([]);
 });
 

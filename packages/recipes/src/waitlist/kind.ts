@@ -28,7 +28,7 @@ export const lockKind: QueueKind = {
   keyPart: '',
 };
 
-export const ownerLockKind: QueueKind = { ...lockKind, isBrief: false, keepsSpare: false };
+export const ownerLockKind: QueueKind = { ...lockKind, isBrief: false };
 
 /** Sorts after the ids of leases, so that a range can leave out the readers. */
 export const readerPart = '~read/';

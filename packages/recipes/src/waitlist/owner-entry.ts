@@ -25,6 +25,9 @@ const revokeMsMax = 1_000;
 /** Oldest key of each queue of a lock; undefined for an empty queue. */
 export type Heads = readonly (KeyValue | undefined)[];
 
+/** Key with the revision of its last write. */
+export type WrittenKey = Pick<KeyValue, 'key' | 'modRevision'>;
+
 /** Keys that an owner has at the heads of the queues. */
 export interface OwnerEntry extends Ownership {
   readonly kvs: readonly [KeyValue, ...KeyValue[]];
@@ -124,7 +127,7 @@ export class OwnerClaim {
   }
 }
 
-export function unchanged(kvs: readonly KeyValue[]): Comparison[] {
+export function unchanged(kvs: readonly WrittenKey[]): Comparison[] {
   return kvs.map((kv) => key(kv.key).modRevision.equals(kv.modRevision));
 }
 

@@ -82,7 +82,8 @@ export class Sweeper {
       // A call that has taken the key since then deals with the stray itself.
       if (stray === undefined || !keys.has(name)) continue;
       this.sweptRevisions.add(stray.createRevision);
-      const deletion = txn().if(key(name).createRevision.equals(stray.createRevision)).then(del(name));
+      // A call of an owner may move the stray to another lease, and then holds the lock with it.
+      const deletion = txn().if(key(name).createRevision.equals(stray.createRevision), key(name).lease.equals(lease.id)).then(del(name));
       await client.background
         .txn()
         .if(...lease.guards)

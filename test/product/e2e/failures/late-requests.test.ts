@@ -1,7 +1,7 @@
 // Tests of requests that arrive after their caller has repeated them.
 import { lock, tryLock, unlock } from '@conclave/recipes';
 import { queue } from '@conclave/recipes/kit';
-import { type Client, connect } from '@conclave/sdk';
+import { type Client, connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import type { Transport } from '@conclave/wire';
 import { expect, test } from 'vitest';
@@ -28,6 +28,7 @@ function delaying(inner: Transport, text: string, onKept = (): void => undefined
 }
 
 const connectOver = (transport: Transport): Promise<Client> => connect({ endpoints: 'memory', transport, deadlineMs: 60_000 });
+const keyOf = async (client: Client, name: string): Promise<string> => `${(await client.list(prefix(`${name}/`))).kvs[0]?.key}`;
 
 test('an add that is repeated with its own id is not followed by its first request', async () => {
   await using server = await startServer();
@@ -190,7 +191,7 @@ test.each([120, 600])('a late request of unlock does not end a lock that was ext
   await using direct = await connectOver(server.transport);
   const { token } = await lock(direct, 'cart', { owner: 'ada', ttlSeconds: 120 });
   const patience = new AbortController();
-  const wire = delaying(server.transport, `cart/${(await direct.lease.list())[0]?.toString(16)}`, () => patience.abort());
+  const wire = delaying(server.transport, await keyOf(direct, 'cart'), () => patience.abort());
   await using client = await connectOver(wire.transport);
   await expect(unlock(client, 'cart', { owner: 'ada', signal: patience.signal })).rejects.toMatchObject({ outcome: 'unknown' });
   expect(await lock(direct, 'cart', { owner: 'ada', ttlSeconds })).toMatchObject({ token });
@@ -202,7 +203,7 @@ test.each([120, 600])('an unlock ends a lock that is extended by %i s between it
   await using server = await startServer();
   await using direct = await connectOver(server.transport);
   await lock(direct, ['a', 'b'], { owner: 'ada', ttlSeconds: 120 });
-  const name = `b/${(await direct.lease.list())[0]?.toString(16)}`;
+  const name = await keyOf(direct, 'b');
   let extended: Promise<unknown> | undefined;
   await using client = await connectOver((address) => {
     const connection = server.transport(address);
