@@ -44,38 +44,66 @@ export const ownerLockMutants: readonly Mutant[] = [
   },
   {
     name: 'owner-token-takes-a-free-name',
-    origin: "planted: a heartbeat whose grant has ended takes the lock anew if the name is free",
-    edits: [{ file: 'packages/recipes/src/waitlist/owner-call.ts', find: "if (this.#claim.token !== undefined) return", replace: "if (this.#claim.token !== undefined && found.some(Boolean)) return" }],
-    finders: [{ file: requestTests, test: "with a token only reads" }],
+    origin: 'planted: a heartbeat whose grant has ended takes the lock anew if the name is free',
+    edits: [
+      {
+        file: 'packages/recipes/src/waitlist/owner-call.ts',
+        find: 'if (this.#claim.token !== undefined) return',
+        replace: 'if (this.#claim.token !== undefined && found.some(Boolean)) return',
+      },
+    ],
+    finders: [{ file: requestTests, test: 'with a token only reads' }],
   },
   {
     name: 'owner-is-held-on-the-short-lease',
-    origin: "planted: the entry at a free name says that it is held, so another call renews the short lease, and the lock ends early",
-    edits: [{ file: 'packages/recipes/src/waitlist/owner-call.ts', find: "this.#claim.value(0)", replace: "this.#claim.value(this.#ttlSeconds).replace('\"isHeld\":false', '\"isHeld\":true')" }],
-    finders: [{ file: requestTests, test: "does not count as held" }],
+    origin: 'planted: the entry at a free name says that it is held, so another call renews the short lease, and the lock ends early',
+    edits: [
+      {
+        file: 'packages/recipes/src/waitlist/owner-call.ts',
+        find: 'this.#claim.value(0)',
+        replace: 'this.#claim.value(this.#ttlSeconds).replace(\'"isHeld":false\', \'"isHeld":true\')',
+      },
+    ],
+    finders: [{ file: requestTests, test: 'does not count as held' }],
   },
   {
     name: 'owner-keeps-the-short-lease-unswept',
-    origin: "planted: a second copy of an entry blocks its name for as long as a plain lock renews the short lease",
-    edits: [{ file: 'packages/recipes/src/waitlist/owner-call.ts', find: "LeaseState.of(short).vacate(waiter)", replace: "LeaseState.of(short)" }],
-    finders: [{ file: requestTests, test: "is swept from the short lease" }],
+    origin: 'planted: a second copy of an entry blocks its name for as long as a plain lock renews the short lease',
+    edits: [
+      { file: 'packages/recipes/src/waitlist/owner-call.ts', find: 'LeaseState.of(short).vacate(waiter)', replace: 'LeaseState.of(short)' },
+    ],
+    finders: [{ file: requestTests, test: 'is swept from the short lease' }],
   },
   {
     name: 'owner-lock-is-swept',
-    origin: "planted: a sweep deletes a key that an owner has moved to its own lease meanwhile",
-    edits: [{ file: 'packages/recipes/src/waitlist/sweeper.ts', find: ", key(name).lease.equals(lease.id)", replace: "" }],
-    finders: [{ file: requestTests, test: "a sweep spares" }],
+    origin: 'planted: a sweep deletes a key that an owner has moved to its own lease meanwhile',
+    edits: [{ file: 'packages/recipes/src/waitlist/sweeper.ts', find: ', key(name).lease.equals(lease.id)', replace: '' }],
+    finders: [{ file: requestTests, test: 'a sweep spares' }],
   },
   {
     name: 'owner-entry-stores-its-time',
     origin: "planted: a second copy of an entry leads the owner's next lock to a lease that an unlock is about to revoke",
-    edits: [{ file: 'packages/recipes/src/waitlist/owner-call.ts', find: "this.#claim.value(0)", replace: "this.#claim.value(this.#ttlSeconds)" }],
-    finders: [{ file: requestTests, test: "late revocation of unlock" }],
+    edits: [
+      { file: 'packages/recipes/src/waitlist/owner-call.ts', find: 'this.#claim.value(0)', replace: 'this.#claim.value(this.#ttlSeconds)' },
+    ],
+    finders: [{ file: requestTests, test: 'late revocation of unlock' }],
+  },
+  {
+    name: 'owner-overlooks-its-older-key',
+    origin: 'planted: a call waits like a plain lock behind a key of its own owner, and so for the lock that its owner holds',
+    edits: [{ file: 'packages/recipes/src/waitlist/owner-rule.ts', find: 'reading.oldest.getOrInsert(', replace: 'reading.oldest.set(' }],
+    finders: [{ file: 'packages/recipes/src/lock/owner-lock.test.ts', test: 'with 50 strangers' }],
+  },
+  {
+    name: 'owner-reads-the-whole-queue',
+    origin: 'planted: each waiting owner reads all keys before it, so their bytes grow with the square of their number',
+    edits: [{ file: 'packages/recipes/src/waitlist/owner-rule.ts', find: 'reading.revision = revision;', replace: '' }],
+    finders: [{ file: 'test/product/e2e/sdk/waiting-owners.test.ts' }],
   },
   {
     name: 'owner-counts-on-an-old-grant',
-    origin: "planted: a slow call returns a lock whose time is partly over",
-    edits: [{ file: 'packages/recipes/src/waitlist/owner-call.ts', find: " || !isFresh", replace: "" }],
-    finders: [{ file: requestTests, test: "a call that was slow" }],
+    origin: 'planted: a slow call returns a lock whose time is partly over',
+    edits: [{ file: 'packages/recipes/src/waitlist/owner-call.ts', find: ' || !isFresh', replace: '' }],
+    finders: [{ file: requestTests, test: 'a call that was slow' }],
   },
 ];

@@ -181,6 +181,32 @@ test('gives concurrent calls of one owner one token, even with a stranger betwee
   expect((await c.run(stranger)).token).toBeGreaterThan(token);
 });
 
+test.each([
+  ['at once', 0],
+  ['after the client has forgotten the queue', 61_000],
+])('gives calls of one owner one token with 50 strangers before and between them, %s', async (_, pauseMs) => {
+  await using it = await fleet();
+  const { c, one, two, three } = it;
+  const holder = await c.run(lock(three, 'cart'));
+  const calls: Promise<OwnerLock>[] = [];
+  const checkOut = async (client: Client, owner: string): Promise<void> => {
+    await lock(client, 'cart', { owner, ttlSeconds: 120 });
+    await unlock(client, 'cart', { owner });
+  };
+  const strangers: Promise<void>[] = [];
+  for (const [round, client] of [one, two, one, three].entries()) {
+    for (let at = 0; at < 50; at++) strangers.push(checkOut(at % 2 === 0 ? one : two, `stranger-${round}-${at}`));
+    await c.advance(500);
+    calls.push(lock(client, 'cart', ada));
+    await c.advance(500 + pauseMs);
+  }
+  await c.run(holder.release());
+  const tokens = (await c.run(Promise.all(calls))).map(({ token }) => token);
+  expect(new Set(tokens).size).toBe(1);
+  await c.run(unlock(one, 'cart', ada));
+  await c.run(Promise.all(strangers));
+});
+
 test('a waiter that dies blocks the queue for its short lease only, and its owner not at all', async () => {
   await using it = await fleet();
   const { c, one, two, three } = it;

@@ -1,6 +1,6 @@
 /** Acquires or extends the lock of an owner. See "Locks of an owner" in DESIGN.md. */
 
-import { ConclaveError, del, get, isConclaveError, type KeyValue, key, list, prefix, put } from '@conclave/sdk';
+import { ConclaveError, del, get, isConclaveError, key, put } from '@conclave/sdk';
 import { randomLeaseId, within } from '@conclave/sdk/internal';
 import { fixedLease } from '../core/offline.ts';
 import { type Acquired, type Acquisition, awaitRemoval, rejectionOf } from './acquisition.ts';
@@ -10,8 +10,9 @@ import { refuseStray } from './holder.ts';
 import { LeaseState } from './lease-state.ts';
 import { grant, releaseOwned } from './owned-lease.ts';
 import { type Heads, type OwnerClaim, type OwnerEntry, stillThere, unchanged, type WrittenKey } from './owner-entry.ts';
+import { ruleFor } from './owner-rule.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
-import { oldestFirst, type TurnRule, type Wake } from './turn.ts';
+import { oldestFirst } from './turn.ts';
 import { waitForTurn } from './wait-for-turn.ts';
 import { isTransient, type Waiter, waiterOf } from './waiter.ts';
 
@@ -187,19 +188,21 @@ export class OwnerCall {
     let waiter = this.#waiter ?? waiterOf(target, await grant(this.#call, ttlSecondsDefault), false);
     const { lease } = waiter;
     if (this.#waiter === undefined) scope.endWith(lease);
-    const rule = ownerRule(this.#claim);
     const value = this.#claim.value(this.#ttlSeconds);
     this.#waiter = waiter;
     // Each attempt has other keys. A repeat with the same ones could name a lease that an unlock is about to revoke.
     const enter = () => {
       waiter = waiterOf(target, lease, false, randomLeaseId(client.runtime));
       this.#waiter = waiter;
-      return enqueue({ waiter, value, isRepeat: false }, rule);
+      return enqueue({ waiter, value, isRepeat: false }, oldestFirst);
     };
     const entry = await retryInScope(client, scope, enter, (error) => isTransient(error) || isConclaveError(error, 'lease-in-use'));
     waiter.token = entry.token;
+    const rule = await retryInScope(client, scope, () => ruleFor(this.#claim, entry.token));
+    // The entry has made only the reads of a plain lock.
+    const start = rule === oldestFirst ? entry : { ...entry, found: undefined };
     try {
-      await waitForTurn(waiter, entry, { rule, scope, mayWait, target });
+      await waitForTurn(waiter, start, { rule, scope, mayWait, target });
     } catch (error) {
       scope.throwIfEnded();
       if (!isConclaveError(error, 'lock-lost')) throw error;
@@ -212,29 +215,4 @@ export class OwnerCall {
       await retryInScope(client, scope, deletion);
     }
   }
-}
-
-/**
- * Ends the wait when the waiter is the oldest, or an older entry of its owner is. It therefore also watches the oldest entry of the owner
- * in each queue, and the key before that.
- */
-function ownerRule(claim: OwnerClaim): TurnRule {
-  const sort = { by: 'createRevision', order: 'descend' } as const;
-  return {
-    reads: (queues, before) =>
-      queues.map((queue) => list(prefix(`${queue}/`), before === undefined ? { sort } : { sort, maxCreateRevision: before - 1n })),
-    judge(queues, found) {
-      const wait = oldestFirst.judge(queues, found);
-      if (wait === undefined || claim.entryIn(found.map((older) => older.at(-1))) !== undefined) return undefined;
-      const watched = new Map<bigint, Wake>();
-      const watch = (kv: KeyValue | undefined, onPut: boolean): unknown => kv && watched.set(kv.createRevision, { keys: kv.key, onPut });
-      for (const older of found) {
-        const at = older.findLastIndex((kv) => claim.isOwn(kv));
-        if (at < 0) continue;
-        watch(older[at], true);
-        watch(older[at + 1], false);
-      }
-      return { ...wait, wakes: [...wait.wakes, ...watched.values()] };
-    },
-  };
 }
