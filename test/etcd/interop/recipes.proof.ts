@@ -1,10 +1,10 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { Election, Lock } from '@conclave/protocol';
-import { campaign, leader, lock, tryLock, unlock } from '@conclave/recipes';
+import { campaign, leader, lock, type OwnerLock, tryLock, unlock } from '@conclave/recipes';
 import { readLock } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, connect, prefix } from '@conclave/sdk';
+import { type Client, connect, type KeyValue, prefix } from '@conclave/sdk';
 import { type EtcdLine, etcdBinary, eventually, RawClient, type RunningProcess, testTargets, within } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
@@ -116,6 +116,40 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
       await lock(client, mine, { ...owner, ttlSeconds: 2 });
       await etcdctl('lock', mine).prints(`${mine}/`);
       expect(await unlock(client, mine, { owner: 'checkout' })).toBe(false);
+    });
+
+    it('calls of one owner get one token at a free name, and a higher one among 50 strangers before and between them', async () => {
+      await using other = await connect({ endpoints: server.address });
+      const ada = { owner: 'ada', ttlSeconds: 600 };
+      const free = await Promise.all([client, other, client].map((own) => lock(own, mine, ada)));
+      const { createRevision } = (await client.list(prefix(`${mine}/`))).kvs[0] as KeyValue;
+      expect(free.map(({ token }) => token)).toEqual(Array(3).fill(createRevision));
+      expect(await unlock(other, mine, ada)).toBe(true);
+
+      const checkOut = async (own: Client, owner: string): Promise<void> => {
+        await lock(own, mine, { owner, ttlSeconds: 600 });
+        await unlock(own, mine, { owner });
+      };
+      const bob = { owner: 'bob', ttlSeconds: 600 };
+      const { guard } = await lock(client, mine, bob);
+      expect((await other.txn().if(guard).commit()).succeeded).toBe(true);
+      const strangers: Promise<void>[] = [];
+      const calls: Promise<OwnerLock>[] = [];
+      for (const caller of [client, other, client]) {
+        for (let at = 0; at < 50; at++) strangers.push(checkOut(at % 2 === 0 ? client : other, `stranger-${strangers.length}`));
+        await contenders(1 + strangers.length + calls.length);
+        calls.push(lock(caller, mine, ada));
+        await contenders(1 + strangers.length + calls.length);
+      }
+      await unlock(other, mine, bob);
+      const held = await within('the lock', Promise.all(calls));
+      const { token } = held[0] as OwnerLock;
+      expect(token).toBeGreaterThan(createRevision);
+      expect(held).toMatchObject([{ token }, { token }, { token }]);
+      expect(await tryLock(other, mine, { ...ada, token: createRevision })).toBeUndefined();
+      expect(await tryLock(other, mine, { ...ada, token })).toMatchObject({ token });
+      expect(await unlock(other, mine, { ...ada, token })).toBe(true);
+      await within('the strangers', Promise.all(strangers));
     });
 
     it('the operations list the locks and elections of etcdctl, and release its lock for a waiter', async () => {

@@ -3,7 +3,7 @@
 import { once } from 'node:events';
 import * as today from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { connect } from '@conclave/sdk';
+import { connect, type KeyValue, prefix } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { lastRelease } from '../versions.ts';
@@ -80,4 +80,56 @@ test("the last release and today share the queue of a lock, and extend the owner
   await Promise.all(Array.from({ length: 20 }, (_, at) => [earlier.lock(old, 'shared', body), checkOut(at)]).flat());
   expect(tokens).toHaveLength(40);
   expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
+});
+
+test.for(['today', 'the last release'])(
+  'calls of one owner from both releases get one token among strangers, if %s asks first',
+  async (first, { skip }) => {
+    const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
+    await using server = await launchServer();
+    await using old = await earlier.connect({ endpoints: server.address });
+    await using client = await connect({ endpoints: server.address });
+    const ours = { recipes: today, client };
+    const theirs = { recipes: earlier, client: old };
+    const queued = (count: number) => eventually(`${count} keys`, async () => (await client.list(prefix('shared/'))).count === count);
+    const checkOut = async ({ recipes, client: own }: typeof ours | typeof theirs, owner: string): Promise<void> => {
+      await recipes.lock(own, 'shared', { owner, ttlSeconds: 600 });
+      await recipes.unlock(own, 'shared', { owner });
+    };
+    const holder = await today.lock(client, 'shared');
+    const strangers: Promise<void>[] = [];
+    const calls: Promise<today.OwnerLock>[] = [];
+    for (const caller of first === 'today' ? [ours, theirs, ours] : [theirs, ours, theirs]) {
+      for (let at = 0; at < 50; at++) strangers.push(checkOut(at % 2 === 0 ? ours : theirs, `stranger-${strangers.length}`));
+      await queued(1 + strangers.length + calls.length);
+      calls.push(caller.recipes.lock(caller.client, 'shared', { owner: 'ada', ttlSeconds: 600 }));
+      await queued(1 + strangers.length + calls.length);
+    }
+    await holder.release();
+    expect(new Set((await Promise.all(calls)).map(({ token }) => token)).size).toBe(1);
+    expect(await earlier.unlock(old, 'shared', { owner: 'ada' })).toBe(true);
+    await Promise.all(strangers);
+  },
+);
+
+test('the last release shares a free lock with today, and takes a second copy of its entry to a new lease', async ({ skip }) => {
+  const earlier = (await loadRecipes(lastRelease)) ?? skip(`the checkout lacks ${lastRelease}`);
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  const ada = { owner: 'ada', ttlSeconds: 600 };
+  for (let round = 0; round < 20; round++) {
+    const [ours, theirs] = await Promise.all([today.lock(client, `race-${round}`, ada), earlier.lock(old, `race-${round}`, ada)]);
+    expect(ours.token).toBe(theirs.token);
+  }
+
+  const { token } = await today.lock(client, 'cart', ada);
+  const entry = (await client.list(prefix('cart/'), { revision: token })).kvs[0] as KeyValue;
+  const unlocked = await client.get(entry.key);
+  expect(await earlier.unlock(old, 'cart', { owner: 'ada' })).toBe(true);
+  await client.put(entry.key, entry.value, { lease: await client.lease.grant({ ttlSeconds: 600 }) });
+  await earlier.lock(old, 'cart', ada);
+  const held = await client.get(entry.key);
+  expect(held?.value).toContain('"isHeld":true');
+  expect(held?.lease).not.toBe(unlocked?.lease);
 });
