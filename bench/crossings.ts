@@ -1,7 +1,7 @@
 // `npm run bench -- crossings`: counts the messages that a call waits for, one after the other. Every link gets the same delay, so the
 // time of a call divided by that delay is the count, plus a little for CPU and disk. Needs Linux.
 import { setTimeout as sleep } from 'node:timers/promises';
-import { campaign, config, lock } from '@conclave/recipes';
+import { campaign, config, lock, unlock } from '@conclave/recipes';
 import { type Client, connect, type StandardSchemaV1 } from '@conclave/sdk';
 import { type EtcdLine, freePort, launchCluster, type ProcessCluster } from '@conclave/testkit';
 
@@ -10,6 +10,9 @@ const rows = [
   'lock(), right after another',
   'lock(), every 15 s',
   'that lock with its release',
+  'lock() with an owner',
+  'its extension',
+  'unlock()',
   'campaign()',
   'from a release to the next holder',
   'config() starts',
@@ -51,6 +54,12 @@ async function count(kind: 'conclave' | 'etcd', version: EtcdLine): Promise<Reco
   for (const client of clients) {
     for (let round = 0; round < 4; round++) await lock(client, 'first', async () => undefined);
     for (let round = 0; round < 32; round++) await take('lock(), right after another', client, `next/${round}`);
+    for (let round = 0; round < 8; round++) {
+      const options = { owner: `checkout-${round}`, ttlSeconds: 60 };
+      await time('lock() with an owner', () => lock(client, `owned/${round}`, options));
+      await time('its extension', () => lock(client, `owned/${round}`, options));
+      await time('unlock()', () => unlock(client, `owned/${round}`, options));
+    }
   }
   for (const [at, client] of [...clients, ...clients].entries()) {
     await (await time('campaign()', () => campaign(client, 'election'))).resign();
