@@ -194,7 +194,9 @@ onEveryTarget('access', (target) => {
   });
 
   test('a refusal proposes no command for a name that access refuses', async () => {
-    await expect(lock(quietCart, 'a b')).rejects.toMatchObject({ ...denied, details: undefined });
+    const refused = lock(quietCart, 'a b');
+    await expect(refused).rejects.toMatchObject(denied);
+    await expect(refused).rejects.not.toHaveProperty('details.accessCommand');
   });
 
   test('a refusal names the service and the namespace of a rotated user', async () => {
