@@ -131,13 +131,7 @@ export const indexMutants: readonly Mutant[] = [
   {
     name: 'index-count-without-deferred-rows',
     origin: 'keys are counted in the stored table `head` alone',
-    edits: [
-      server(
-        'mvcc/key-index',
-        "return this.#withDeferred(this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly }), scan, false);",
-        "const rows = this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly });\nreturn keysOnly ? rows : this.#withDeferred(rows, scan, false);",
-      ),
-    ],
+    edits: [server('mvcc/key-index', 'this.#deferred.heads.size === 0 ? stored', 'this.#deferred.heads.size === 0 || keysOnly ? stored')],
     finders: [model],
   },
   {

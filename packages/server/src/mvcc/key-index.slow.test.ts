@@ -2,7 +2,7 @@ import { KeyRange, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget
 import { repetitions } from '@conclave/testkit';
 import type { Runtime } from '@conclave/wire';
 import * as fc from 'fast-check';
-import { describe, expect, it } from 'vitest';
+import { describe, expect, it, vi } from 'vitest';
 import { checkIndex as checkRows } from '../../test/index-check.ts';
 import type { Changes, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
@@ -298,14 +298,16 @@ describe('deferred rows', () => {
     expect(member.mvcc.index.deferredRows).toBeLessThan(40);
   });
 
-  it('are written at once when they hide a large value from a scan', () => {
+  it('keep a scan from reading the values that they hide', async () => {
     const member = new Member(2, 262_144);
     for (const key of ['a', 'b']) member.write({ key, value: 'x'.repeat(500_000) });
     member.settle();
+    await member.commit();
     member.write({ key: 'a' });
+    const get = vi.spyOn(member.backend, 'get');
     // This order is never answered from memory.
     member.read({ limit: 1, sortTarget: RangeRequest_SortTarget.VERSION });
-    expect(member.mvcc.index.isBehind).toBe(true);
+    expect(get.mock.calls.filter(([table]) => table === 'log')).toHaveLength(1);
   });
 
   it('are written when scans keep passing deleted keys', async () => {
@@ -315,7 +317,7 @@ describe('deferred rows', () => {
     await member.commit();
     member.backend.rowsRead = 0;
     for (let at = 0; at < 2_000; at++) {
-      for (const { value } of member.mvcc.index.scan({ start: noBytes, end: undefined, reverse: false, keysOnly: true })) if (value) break;
+      for (const { value } of member.mvcc.index.heads({ start: noBytes, end: undefined, reverse: false, keysOnly: true })) if (value) break;
       member.write({ key: numbered(at) });
       if (at % 10 === 0) await member.commit();
     }

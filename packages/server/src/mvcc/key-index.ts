@@ -6,11 +6,11 @@ import type { Store } from '../storage/backend/store.ts';
 import type { Fatal } from '../storage/contract.ts';
 import { DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
 import { type DataFormat, FormatConverter } from './format-converter.ts';
-import { encodePointer, type Head, isNewPointer, isPointer, readHead, storedPointer } from './head-row.ts';
+import { encodePointer, type Head, isNewPointer, readHead, storedPointer } from './head-row.ts';
 import { type HotKey, HotRanges } from './hot-ranges.ts';
 import { isPutOf, isTombstone, keyOf } from './key-value.ts';
 import { logKey, type Position, pastKey, pastValue, readLogKey } from './row.ts';
-import { type KeyScan, kvOf, scanAt, versionAt } from './versions.ts';
+import { type KeyAt, type KeyScan, kvOf, scanAt, versionAt } from './versions.ts';
 
 /** A put or a deletion, as a row of `log`. */
 export interface KeyChange extends Position {
@@ -35,8 +35,6 @@ const keyBytesPerWeight = 128;
 const kvBytesPerWeight = 1024;
 /** Deferred rows that a scan may pass before it asks for them to be written, if they are a quarter of its rows. */
 const crowdedRows = 64;
-/** Bytes of a stored KeyValue that count as one more such row if a deferred row hides it, because they were read in vain. */
-const hiddenBytesPerRow = 4096;
 
 /**
  * Finds the versions of keys in `log`: keeps the tables `head` and `past` in either format. {@link FormatConverter} converts them to format 2.
@@ -169,17 +167,11 @@ export class KeyIndex {
     return row && readHead(row);
   }
 
-  /** Returns the rows of `head` as they are stored or deferred. Deleted keys may appear, without a value. */
+  /** Returns the rows of `head` as they are stored or deferred. Deleted keys may appear, without a value, so that the reader can pause. */
   heads(scan: KeyScan): Iterable<LayerRow> {
     const { start, end, reverse, keysOnly } = scan;
-    return this.#withDeferred(this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly }), scan, false);
-  }
-
-  /** Returns the live keys with their KeyValues. Deleted keys may appear, without a value, so that the reader can pause among them. */
-  scan(scan: KeyScan): Iterable<LayerRow> {
-    if (scan.keysOnly) return this.heads(scan);
-    const rows = this.#store.scanWithDeleted('head', scan.start, scan.end, { reverse: scan.reverse });
-    return this.#withDeferred(this.#deferred === undefined ? rows : resolved(this.#store, rows), scan, true);
+    const stored = this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly });
+    return this.#deferred === undefined || this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, this.#deferred);
   }
 
   /** Counts the live keys in a first part of a range, without reading them. Returns undefined if they have to be scanned. */
@@ -196,8 +188,8 @@ export class KeyIndex {
     return { count, next };
   }
 
-  /** Like {@link scan}, at an older revision. */
-  scanAt(scan: KeyScan, revision: number): Iterable<LayerRow> {
+  /** Returns the keys with their versions at an older revision. */
+  scanAt(scan: KeyScan, revision: number): Iterable<KeyAt> {
     // In format 1, `past` has every version.
     const heads = this.format === 1 ? [] : this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false });
     return scanAt(this.tables, heads, scan, revision);
@@ -302,11 +294,7 @@ export class KeyIndex {
     return deferred;
   }
 
-  #withDeferred(stored: Iterable<LayerRow>, scan: KeyScan, withKvs: boolean): Iterable<LayerRow> {
-    return this.#deferred === undefined || this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, withKvs, this.#deferred);
-  }
-
-  *#merged(stored: Iterable<LayerRow>, scan: KeyScan, withKvs: boolean, deferred: DeferredRows): Generator<LayerRow, undefined> {
+  *#merged(stored: Iterable<LayerRow>, scan: KeyScan, deferred: DeferredRows): Generator<LayerRow, undefined> {
     const direction = scan.reverse ? -1 : 1;
     const newer = deferred.heads.scan(scan.start, scan.end, scan.reverse);
     let next = newer.next().value;
@@ -318,7 +306,7 @@ export class KeyIndex {
       last = row.key;
       passed++;
       next = newer.next().value;
-      return withKvs && row.value !== undefined ? { key: row.key, value: kvOf(this.#store, readHead(row.value)) } : row;
+      return row;
     };
     try {
       for (const row of stored) {
@@ -327,10 +315,7 @@ export class KeyIndex {
           order = compareBytes(next.key, row.key) * direction;
           if (order <= 0) yield take(next);
         }
-        if (order === 0) {
-          passed += Math.floor((row.value?.length ?? 0) / hiddenBytesPerRow);
-          continue;
-        }
+        if (order === 0) continue;
         others++;
         yield row;
       }
@@ -368,9 +353,4 @@ function defer(deferred: DeferredRows, change: KeyChange, previous: Head | undef
 
 function weightOf(key: Uint8Array, kv: Uint8Array): number {
   return 1 + key.length / keyBytesPerWeight + kv.length / kvBytesPerWeight;
-}
-
-function* resolved(store: Store, rows: Iterable<LayerRow>): Generator<LayerRow, undefined> {
-  for (const row of rows)
-    yield row.value !== undefined && isPointer(row.value) ? { key: row.key, value: kvOf(store, readHead(row.value)) } : row;
 }

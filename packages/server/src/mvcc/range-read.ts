@@ -1,15 +1,15 @@
 import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { hashOfBytes, successor } from '../storage/backend/bytes.ts';
 import { readHead } from './head-row.ts';
-import type { HotKey } from './hot-ranges.ts';
 import { canSelect, hasFilter, passesFilter, select } from './hot-selection.ts';
 import type { KeyIndex, KeyVersion } from './key-index.ts';
 import { fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value.ts';
 import { KvSorter } from './kv-sorter.ts';
+import { LookupQueue } from './lookup-queue.ts';
 import type { Revisions } from './revisions.ts';
 import type { Slicer } from './slicer.ts';
 import { type Pace, readWork, type Steps } from './steps.ts';
-import { kvOf, versionAt } from './versions.ts';
+import { kvOf, type Version, versionAt } from './versions.ts';
 
 /** The result of a range read. */
 export interface RangeResult {
@@ -69,8 +69,6 @@ const hotKeysPerRow = 64;
  */
 export class RangeRead {
   readonly revision: number;
-  /** Resolves when the next step may begin. Never rejects. */
-  fetching: Promise<void> | undefined;
   readonly #index: KeyIndex;
   readonly #revisions: Revisions;
   readonly #epoch: number;
@@ -99,12 +97,9 @@ export class RangeRead {
   #sorter: KvSorter | undefined;
   /** The sorted KeyValues that are not collected yet. Set once the range is scanned. */
   #sorted: Iterator<Uint8Array, undefined> | undefined;
-  /** Versions of the response whose KeyValues are collected from the position `#next` on. */
-  #selected: readonly HotKey[] | KeyVersion[] = [];
-  #next = 0;
-  /** KeyValues of `#selected`, as far as another thread has found them. Undefined until that was tried. */
-  #fetched: readonly (Uint8Array | undefined)[] | undefined;
-  readonly #mayFetch: boolean;
+  readonly #lookups: LookupQueue;
+  /** Set if the scan only selects versions, and leaves their KeyValues to `#lookups`. */
+  readonly #isSelecting: boolean;
   /** Set once all keys of the range are found and counted. */
   #isScanned = false;
   /** Number of keys that pass the filters, for a range in memory. */
@@ -126,7 +121,13 @@ export class RangeRead {
     this.#total = total;
     this.#wanted = wantedOf(request);
     this.#sink = sink;
-    this.#mayFetch = mayFetch;
+    this.#lookups = new LookupQueue(index, revision);
+    this.#isSelecting = mayFetch && isInOrder(request) && index.hasOnlyPointers;
+  }
+
+  /** Resolves when the next step may begin. Never rejects. */
+  get fetching(): Promise<void> | undefined {
+    return this.#lookups.fetching;
   }
 
   /**
@@ -147,7 +148,7 @@ export class RangeRead {
     const pause = new Pause(slicer, () => (room !== undefined && this.holds(room)) || this.#endsEarly);
     if (!this.#hasBegun) this.#begin(pause);
     if (this.#sorted === undefined) {
-      const isAtEnd = this.#scanAndCollect(pause);
+      const isAtEnd = this.#scanAndCollect(pause, room ?? Number.POSITIVE_INFINITY);
       if (this.#endsEarly) return true;
       if (!isAtEnd) return false;
       const wasScanned = this.#matched === undefined && this.#total === undefined;
@@ -175,8 +176,7 @@ export class RangeRead {
       if (range !== undefined && selection !== undefined) {
         this.#count = range.count;
         this.#matched = selection.matched;
-        this.#selected = selection.keys;
-        this.#fetched = [];
+        this.#lookups.push(selection.keys);
         this.#isScanned = true;
         return;
       }
@@ -184,41 +184,24 @@ export class RangeRead {
     if (!isInOrder(request)) this.#sorter = new KvSorter(request, this.#sink?.maxBytes ?? Number.POSITIVE_INFINITY);
   }
 
-  /** Returns true at the end of the range, and false when it is time to pause. */
-  #scanAndCollect(pause: Pause): boolean {
-    for (;;) {
+  /** Returns true at the end of the range, and false when it is time to pause, or to wait for {@link fetching}. */
+  #scanAndCollect(pause: Pause, room: number): boolean {
+    const lookups = this.#lookups;
+    while (!this.#isScanned || lookups.size > 0) {
+      if (pause.isOver) return false;
+      // A reader that takes parts may stall between them, so nothing is selected beyond the current one.
+      const free = room - this.#kvs.length - lookups.size;
       // Keys beyond the limit are counted before the values are read, while the store is likely to be at the same revision.
-      if ((this.#isScanned || this.#wanted > 0) && !this.#collectSelected(pause)) return false;
-      if (this.#isScanned) return true;
-      if (pause.isOver) return false;
-      this.#isScanned = this.#scan(pause);
-    }
-  }
-
-  /** Returns false when it is time to pause, or to wait for {@link fetching}. */
-  #collectSelected(pause: Pause): boolean {
-    const index = this.#index;
-    const selected = this.#selected;
-    if (selected.length === 0) return true;
-    if (this.#fetched === undefined) {
-      this.#fetched = [];
-      this.fetching = index.fetch(selected)?.then((kvs) => {
-        this.#fetched = kvs;
-      });
-      if (this.fetching !== undefined) return false;
-    }
-    while (this.#next < selected.length) {
-      if (pause.isOver) return false;
-      const version = selected[this.#next]!;
-      const fetched = this.#fetched[this.#next++];
-      const kv = 'text' in version ? index.kvOf(version, this.revision) : index.kvAt(version, fetched);
+      if (!this.#isScanned && free > 0 && (this.#wanted <= 0 || !lookups.isFull)) {
+        this.#isScanned = this.#scan(pause, free);
+        continue;
+      }
+      if (lookups.size === 0 || lookups.fetching !== undefined) return false;
+      const kv = lookups.shift();
       if (this.#scannedBytes !== undefined) this.#scannedBytes += kv.length;
       this.#collect(kv);
       pause.isDue(kv.length);
     }
-    this.#selected = [];
-    this.#next = 0;
-    this.#fetched = undefined;
     return true;
   }
 
@@ -242,7 +225,7 @@ export class RangeRead {
 
   /** True when the sink wants no more, or everything requested was found and the remaining keys need not be counted. */
   get #endsEarly(): boolean {
-    return this.#sink?.isDropped === true || (this.#total !== undefined && this.#wanted <= 0 && this.#next === this.#selected.length);
+    return this.#sink?.isDropped === true || (this.#total !== undefined && this.#wanted <= 0 && this.#lookups.size === 0);
   }
 
   /** Passes what was read so far to the sink, or else copies it out of storage. Call this before returning to the event loop. */
@@ -297,35 +280,40 @@ export class RangeRead {
   }
 
   /** Returns true at the end of the range, and false when it is time to pause, or to collect the selected versions. */
-  #scan(pause: Pause): boolean {
+  #scan(pause: Pause, free: number): boolean {
     // Keys that are only counted, above all those beyond a limit, are read without their values. If they are many, they are not read at all.
     for (;;) {
       const keysOnly = this.#wanted <= 0;
       if (keysOnly && this.#total !== undefined) return true;
       if (keysOnly) this.#scannedBytes = undefined;
-      if (this.#scanRest(keysOnly, pause)) return true;
+      if (this.#scanRest(keysOnly, pause, free)) return true;
       if (keysOnly && !pause.isOver && this.#countRest(pause)) return true;
-      if (pause.isOver || this.#wanted > 0) return false;
+      if (pause.isOver || !keysOnly) return false;
     }
   }
 
   /** Returns true at the end of the range, and false when it is time to pause, or to continue in a cheaper way. */
-  #scanRest(keysOnly: boolean, pause: Pause): boolean {
+  #scanRest(keysOnly: boolean, pause: Pause, free: number): boolean {
     const reverse = isReversed(this.#request);
     const scan = { start: this.#start, end: this.#end, reverse, keysOnly };
     const isLatest = this.#isLatest;
     const index = this.#index;
-    const isSelecting = this.#mayFetch && isLatest && !keysOnly && this.#sorter === undefined && index.hasOnlyPointers;
-    let left = isSelecting ? 2 * index.stepRows : keysOnly && isLatest ? this.#keysBeforeCount : Number.POSITIVE_INFINITY;
-    for (const { key, value } of isSelecting ? index.heads(scan) : isLatest ? index.scan(scan) : index.scanAt(scan, this.revision)) {
-      if (value !== undefined && isSelecting) this.#select(key, value);
-      else if (value !== undefined) this.#take(value);
-      if (!pause.isDue(value?.length ?? 0) && --left > 0 && (keysOnly || this.#wanted > 0)) continue;
+    const selected: KeyVersion[] | undefined = this.#isSelecting && !keysOnly ? [] : undefined;
+    let left = selected ? Math.min(this.#lookups.batchSize, free) : keysOnly && isLatest ? this.#keysBeforeCount : Number.POSITIVE_INFINITY;
+    let isAtEnd = true;
+    for (const row of isLatest ? index.heads(scan) : index.scanAt(scan, this.revision)) {
+      const { key } = row;
+      let bytes = 0;
+      if (keysOnly) this.#count += Number(('version' in row ? row.version : row.value) !== undefined);
+      else bytes = this.#takeVersion(key, 'version' in row ? row.version : row.value && readHead(row.value), selected);
+      if ((keysOnly || this.#wanted > 0) && !pause.isDue(bytes) && --left > 0) continue;
       if (reverse) this.#end = new Uint8Array(key);
       else this.#start = successor(key);
-      return false;
+      isAtEnd = false;
+      break;
     }
-    return true;
+    if (selected !== undefined) this.#lookups.push(selected);
+    return isAtEnd;
   }
 
   /** Returns true at the end of the range, and false when it is time to pause, or to scan. */
@@ -343,12 +331,18 @@ export class RangeRead {
     return false;
   }
 
-  /** Takes a key by its row of `head`, and leaves its value for later. */
-  #select(key: Uint8Array, row: Uint8Array): void {
+  /** Takes a key, unless it has no version. Returns the bytes that it has read. @param selected - set if the value is left for later */
+  #takeVersion(key: Uint8Array, version: Version | undefined, selected: KeyVersion[] | undefined): number {
+    if (version === undefined) return 0;
+    if (selected === undefined) {
+      const kv = kvOf(this.#index.tables, version);
+      this.#take(kv);
+      return kv.length;
+    }
     this.#count++;
-    const { main, sub } = readHead(row);
-    (this.#selected as KeyVersion[]).push({ keyHash: hashOfBytes(key), main, sub });
+    selected.push({ keyHash: hashOfBytes(key), main: version.main, sub: version.sub });
     if (--this.#wanted === 0) this.#lastWanted = new Uint8Array(key);
+    return 0;
   }
 
   #take(kv: Uint8Array | undefined): void {

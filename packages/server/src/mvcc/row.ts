@@ -3,7 +3,7 @@
  * key and then from the newest version of a key to its oldest.
  */
 
-import { allocateKey } from '../storage/backend/slab.ts';
+import { allocate, allocateKey } from '../storage/backend/slab.ts';
 
 const two32 = 4294967296;
 
@@ -89,13 +89,14 @@ export function pastMainOf(row: Uint8Array): number {
 
 /** Returns the key from which a prefix was made. */
 export function keyOfPrefix(prefix: Uint8Array): Uint8Array {
-  const bytes = new Uint8Array(prefix.length - 2);
+  // A view of an array in V8's heap would move it out, at several times the cost of the rest.
+  const bytes = allocate(prefix.length - 2);
   let length = 0;
   for (let at = 0; at < prefix.length - 2; at++) {
     bytes[length++] = prefix[at] as number;
     if (prefix[at] === 0) at++;
   }
-  return bytes.subarray(0, length);
+  return length === bytes.length ? bytes : bytes.subarray(0, length);
 }
 
 /**

@@ -44,7 +44,6 @@ export interface Version extends Position {
 const stepsBeforeSeek = 8;
 /** Reused for each read of `log`. */
 const wantedRow = logKey(0, 0);
-const noBytes = new Uint8Array(0);
 
 /** Returns the KeyValue of a version, a view of storage. */
 export function kvOf(tables: Pick<Tables, 'get'>, { main, sub, kv }: Version): Uint8Array {
@@ -70,45 +69,40 @@ export function isLiveAt(tables: Tables, { key, value }: Row, revision: number):
 }
 
 /**
- * Returns the KeyValues that the keys of a scan had at a revision. Keys that did not exist then appear without a value, so that the
+ * Returns the versions that the keys of a scan had at a revision. Keys that did not exist then appear without one, so that the
  * reader can pause among them.
  *
  * @param heads - the rows of `head` for the same scan, with deleted ones
  */
-export function* scanAt(tables: Tables, heads: Iterable<LayerRow>, scan: KeyScan, revision: number): Generator<LayerRow, undefined> {
+export function* scanAt(tables: Tables, heads: Iterable<LayerRow>, scan: KeyScan, revision: number): Generator<KeyAt, undefined> {
   const direction = scan.reverse ? -1 : 1;
-  const rowOf = (key: Uint8Array, version: Version | undefined): LayerRow => ({
-    key,
-    value: version && (scan.keysOnly ? noBytes : kvOf(tables, version)),
-  });
   const pasts = pastVersions(tables, scan, revision);
   try {
     let past = pasts.next().value;
     for (const { key, value } of heads) {
-      for (; past !== undefined && compareBytes(past.key, key) * direction < 0; past = pasts.next().value)
-        yield rowOf(past.key, past.version);
+      for (; past !== undefined && compareBytes(past.key, key) * direction < 0; past = pasts.next().value) yield past;
       const head = value && readHead(value);
       let version: Version | undefined = head !== undefined && head.main <= revision ? head : undefined;
       if (past !== undefined && compareBytes(past.key, key) === 0) {
         version ??= past.version;
         past = pasts.next().value;
       }
-      yield rowOf(key, version);
+      yield { key, version };
     }
-    for (; past !== undefined; past = pasts.next().value) yield rowOf(past.key, past.version);
+    for (; past !== undefined; past = pasts.next().value) yield past;
   } finally {
     pasts.return(undefined);
   }
 }
 
-interface PastVersion {
+export interface KeyAt {
   readonly key: Uint8Array;
-  /** The newest version in `past` at or below the revision; undefined if there is none, or if it is a deletion. */
+  /** The newest version at or below the revision; undefined if there is none, or if it is a deletion. */
   readonly version: Version | undefined;
 }
 
-/** Returns each key that has rows in `past`. Seeks past a key that has many. */
-function* pastVersions(tables: Tables, { start, end, reverse }: KeyScan, revision: number): Generator<PastVersion, undefined> {
+/** Returns each key that has rows in `past`, with its version among those. Seeks past a key that has many. */
+function* pastVersions(tables: Tables, { start, end, reverse }: KeyScan, revision: number): Generator<KeyAt, undefined> {
   let from = pastStart(start);
   let to = end && pastStart(end);
   for (let isSeeking = true; isSeeking;) {

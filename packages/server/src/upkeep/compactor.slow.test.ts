@@ -331,7 +331,7 @@ describe('a snapshot that replaces the state', () => {
     ahead.write(6);
     await runtime.advance(8_000);
     const read = ({ state }: Jobs): unknown[] => [
-      ...state.mvcc.index.scan({ start: Uint8Array.of(1), end: undefined, reverse: false, keysOnly: false }),
+      ...state.mvcc.index.heads({ start: Uint8Array.of(1), end: undefined, reverse: false, keysOnly: false }),
     ];
     for (let times = 0; times < 3; times++) read(jobs);
     await runtime.run(jobs.install(ahead));

@@ -1,0 +1,156 @@
+import { type Init, KeyRange, KeyValue, RangeRequest, RangeRequest_SortOrder } from '@conclave/protocol';
+import { VirtualRuntime } from '@conclave/testing';
+import { repetitions } from '@conclave/testkit';
+import * as fc from 'fast-check';
+import { describe, expect, it } from 'vitest';
+import type { Table } from '../storage/backend/backend.ts';
+import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
+import { MemoryBackend } from '../storage/backend/memory.ts';
+import { Mvcc } from './mvcc.ts';
+import type { Slicer } from './slicer.ts';
+
+const bytes = (text: string): Uint8Array => new Uint8Array(Buffer.from(text, 'latin1'));
+const hex = (contents: Uint8Array): string => Buffer.from(contents).toString('hex');
+/** Every seventh key has a zero byte, which table `past` escapes. */
+const keyAt = (at: number): Uint8Array => bytes(`k${`${at}`.padStart(6, '0')}${at % 7 === 0 ? '\0z' : ''}`);
+const rangeOf = (init: Init<RangeRequest>): RangeRequest => RangeRequest.create({ key: bytes('k'), rangeEnd: bytes('l'), ...init });
+const patient: Slicer = { isSpent: () => false, nextSlice: () => Promise.resolve() };
+
+/** Answers lookups in a later turn, as the writer's thread does. */
+class ThreadedBackend extends MemoryBackend {
+  /** Number of keys in each lookup. */
+  readonly fetches: number[] = [];
+  pending = 0;
+  pendingMax = 0;
+  /** Values that the reading thread has looked up itself. */
+  ownReads = 0;
+  /** If set, leaves out every third value, and mixes up every fifth as a damaged disk may. */
+  isUnreliable = false;
+
+  override get(table: Table, key: Uint8Array): Uint8Array | undefined {
+    if (table === 'log') this.ownReads++;
+    return super.get(table, key);
+  }
+
+  async getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<(Uint8Array | undefined)[]> {
+    const length = keys.length / keyBytes;
+    const values = Array.from({ length }, (_, at) => super.get(table, keys.subarray(at * keyBytes, (at + 1) * keyBytes)));
+    this.fetches.push(length);
+    this.pendingMax = Math.max(this.pendingMax, ++this.pending);
+    await new Promise(setImmediate);
+    this.pending--;
+    return this.isUnreliable ? values.map((_, at) => (at % 3 === 2 ? undefined : values[at % 5 === 4 ? at - 1 : at])) : values;
+  }
+}
+
+function open(bounds: Partial<StoreBounds> = {}) {
+  const backend = new ThreadedBackend();
+  const fatal = (cause: Error): never => expect.fail(cause.message);
+  const store = new BufferedStore({ backend, runtime: new VirtualRuntime(), fatal, bounds: { cachedBytesMax: 0, ...bounds } });
+  const mvcc = new Mvcc(store);
+  mvcc.index.raiseFormat(1);
+  mvcc.index.convert();
+  /** Puts a value under the keys from `from` to before `to`, or deletes them. Every other key has a lease. */
+  const write = (from: number, to: number, value?: string): void => {
+    const txn = mvcc.begin();
+    const range = KeyRange.fromWire(keyAt(from), keyAt(to));
+    if (value === undefined) for (let next: Uint8Array | undefined = range.start; next !== undefined;) next = txn.deleteBatch(range, next);
+    else for (let at = from; at < to; at++) txn.put(keyAt(at), bytes(value), BigInt(at % 2));
+    txn.end();
+  };
+  const commit = async (): Promise<void> => {
+    while (mvcc.index.watermark <= mvcc.revision) mvcc.index.writeDeferred();
+    store.applied(1);
+    await store.flush();
+    backend.ownReads = 0;
+  };
+  return { backend, mvcc, write, commit };
+}
+
+/** Returns the KeyValues of a range as text, by reading each key alone. */
+function keyByKey(mvcc: Mvcc, keys: number, { revision, keysOnly }: RangeRequest): string[] {
+  const kvs = Array.from({ length: keys }, (_, at) => mvcc.kvAt(keyAt(at), revision) ?? []).flat();
+  return kvs.map((kv) => hex(keysOnly ? KeyValue.encode({ ...KeyValue.decode(kv), value: undefined, lease: 0n }) : kv));
+}
+
+describe('a large range', () => {
+  const keys = 400;
+  const change = fc.record({
+    from: fc.nat(keys - 1),
+    length: fc.constantFrom(1, 5, 60, keys),
+    value: fc.constantFrom(undefined, '', 'v', 'w'.repeat(1_100)),
+    isCommitted: fc.boolean(),
+  });
+  const scene = fc.record({
+    before: fc.array(change, { maxLength: 8 }),
+    meanwhile: fc.array(change, { maxLength: 4 }),
+    // The batches have up to 4, 16 and 128 keys.
+    deferredChanges: fc.constantFrom(1_024, 4_096, 32_768),
+    cachedBytesMax: fc.constantFrom(0, 1 << 24),
+    checksPerSlice: fc.constantFrom(1, 3, 1_000),
+    behind: fc.constantFrom(0, 0, 1, 4),
+    limit: fc.constantFrom(0, 0, 1, 16, 150),
+    keysOnly: fc.boolean(),
+  });
+  type Scene = typeof scene extends fc.Arbitrary<infer Value> ? Value : never;
+
+  /** Returns a store, a request with its expected result, and a slicer that changes keys in the pauses. */
+  async function prepare({ before, meanwhile, deferredChanges, cachedBytesMax, checksPerSlice, behind, limit, keysOnly }: Scene) {
+    const { backend, mvcc, write, commit } = open({ deferredChanges, cachedBytesMax });
+    backend.isUnreliable = true;
+    const apply = async ({ from, length, value, isCommitted }: Scene['before'][number]): Promise<void> => {
+      write(from, Math.min(keys, from + length), value);
+      if (isCommitted) await commit();
+    };
+    write(0, keys, 'first');
+    for (const one of before) await apply(one);
+    const request = rangeOf({ revision: Math.max(2, mvcc.revision - behind), limit, keysOnly });
+    const changes = [...meanwhile];
+    let checks = 0;
+    const slicer: Slicer = {
+      isSpent: () => ++checks % checksPerSlice === 0,
+      nextSlice: () => (changes.length === 0 ? Promise.resolve() : apply(changes.pop()!)),
+    };
+    return { mvcc, request, slicer, all: keyByKey(mvcc, keys, request) };
+  }
+
+  it('equals the reads of its keys, also while they change', async () => {
+    const property = fc.property(scene, fc.boolean(), async (given, isReversed) => {
+      const { mvcc, request, slicer, all } = await prepare(given);
+      const sortOrder = isReversed ? RangeRequest_SortOrder.DESCEND : RangeRequest_SortOrder.NONE;
+      const expected = (isReversed ? all.toReversed() : all).slice(0, given.limit || keys);
+      // The cache takes a range that is read again.
+      for (let time = 0; time < 3; time++) {
+        const { kvs, count, more } = await mvcc.range({ ...request, sortOrder }, slicer);
+        expect({ kvs: kvs.map(hex), count, more }).toEqual({ kvs: expected, count: all.length, more: expected.length < all.length });
+      }
+    });
+    await fc.assert(property, { numRuns: repetitions(100, 2_000), seed: 1 });
+  });
+
+  it('has the other thread look up several batches at a time, and looks up some itself', async () => {
+    const { backend, mvcc, write, commit } = open();
+    write(0, 10_240, 'value');
+    await commit();
+    await mvcc.range(rangeOf({}), patient);
+    expect(backend.pendingMax).toBe(3);
+    expect(backend.ownReads).toBeGreaterThan(0);
+    expect(backend.ownReads).toBeLessThan(10_240 / 3);
+  });
+
+  it('uses the other thread at an old revision too', async () => {
+    const { backend, mvcc, write, commit } = open();
+    for (const value of ['old', 'new']) write(0, 3_000, value);
+    await commit();
+    await mvcc.range(rangeOf({ revision: 2 }), patient);
+    expect(backend.ownReads).toBe(0);
+  });
+
+  it('asks the other thread for fewer values if they are large', async () => {
+    const { backend, mvcc, write, commit } = open();
+    write(0, 8_000, 'x'.repeat(2_000));
+    await commit();
+    await mvcc.range(rangeOf({}), patient);
+    expect(backend.fetches.at(-2)).toBeLessThan((512 << 10) / 2_000);
+  });
+});
