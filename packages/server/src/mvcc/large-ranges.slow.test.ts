@@ -153,4 +153,29 @@ describe('a large range', () => {
     await mvcc.range(rangeOf({}), patient);
     expect(backend.fetches.at(-2)).toBeLessThan((512 << 10) / 2_000);
   });
+
+  it('equals the reads of its keys if it is read in parts', async () => {
+    const property = fc.property(scene, fc.constantFrom(1, 10, 150, keys), async (given, maxKvs) => {
+      const { mvcc, request, slicer, all } = await prepare(given);
+      const expected = all.slice(0, given.limit || keys);
+      const parts = mvcc.rangeParts(request, slicer);
+      const kvs: Uint8Array[] = [];
+      let part = await parts.next(maxKvs);
+      for (; part.end === undefined; part = await parts.next(maxKvs)) {
+        expect(part.kvs).toHaveLength(maxKvs);
+        kvs.push(...part.kvs);
+      }
+      expect([...kvs, ...part.kvs].map(hex)).toEqual(expected);
+      expect(part.end).toEqual({ count: all.length, more: expected.length < all.length });
+    });
+    await fc.assert(property, { numRuns: repetitions(100, 2_000), seed: 1 });
+  });
+
+  it('has the other thread look up the values of a part, and none beyond it', async () => {
+    const { backend, mvcc, write, commit } = open();
+    write(0, 5_000, 'value');
+    await commit();
+    await mvcc.rangeParts(rangeOf({}), patient).next(1_500);
+    expect(backend.fetches).toEqual([1_024, 476]);
+  });
 });

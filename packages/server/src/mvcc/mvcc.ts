@@ -144,7 +144,7 @@ export class Mvcc {
    * @throws StatusError `compacted` or `future-revision`
    */
   rangeParts(request: RangeRequest, slicer: Slicer): RangeParts {
-    return new RangeParts(this.#open(request, undefined), slicer, this.#revisions);
+    return new RangeParts(this.#open(request, undefined, undefined, true), slicer, this.#revisions);
   }
 
   /** Counts the live keys from `start` to before `end`, but no more than `limit`. For the entry that is being applied. */

@@ -39,6 +39,7 @@ export class RangeParts {
     let isDone = this.#read.step(this.#slicer, maxKvs);
     this.#read.keep();
     while (!isDone && !this.#read.holds(maxKvs)) {
+      if (this.#read.fetching !== undefined) await this.#read.fetching;
       await this.#slicer.nextSlice();
       isDone = this.#read.step(this.#slicer, maxKvs);
       this.#read.keep();

@@ -1,5 +1,6 @@
 import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { hashOfBytes, successor } from '../storage/backend/bytes.ts';
+import { allocateUnsafe } from '../storage/backend/slab.ts';
 import { readHead } from './head-row.ts';
 import { canSelect, hasFilter, passesFilter, select } from './hot-selection.ts';
 import type { KeyIndex, KeyVersion } from './key-index.ts';
@@ -231,7 +232,15 @@ export class RangeRead {
   /** Passes what was read so far to the sink, or else copies it out of storage. Call this before returning to the event loop. */
   keep(): void {
     this.#sink?.take(this.part());
-    for (; this.#owned < this.#kvs.length; this.#owned++) this.#kvs[this.#owned] = new Uint8Array(this.#kvs[this.#owned] as Uint8Array);
+    const kvs = this.#kvs;
+    // A buffer for each would cost more than reading it.
+    const copies = allocateUnsafe(kvs.slice(this.#owned).reduce((sum, kv) => sum + kv.length, 0));
+    for (let at = 0; this.#owned < kvs.length; this.#owned++) {
+      const kv = kvs[this.#owned]!;
+      copies.set(kv, at);
+      kvs[this.#owned] = copies.subarray(at, at + kv.length);
+      at += kv.length;
+    }
   }
 
   /** Returns true if a part of `kvs` KeyValues is collected. */
