@@ -191,7 +191,7 @@ describe('a range whose values another thread looks up', () => {
       const result = mvcc.range(request, slicer);
       write(0, 3_000, 'later');
       expect(shown(await result)).toBe(shown(read({ ...request, revision })));
-      if (slicer === patient) expect(backend.fetches).toBeGreaterThan(0);
+      if (slicer === patient) expect(backend.fetches > 0).toBe(!request.keysOnly);
     }
   });
 

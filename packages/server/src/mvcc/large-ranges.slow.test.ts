@@ -1,4 +1,4 @@
-import { type Init, KeyRange, KeyValue, RangeRequest, RangeRequest_SortOrder } from '@conclave/protocol';
+import { type Init, KeyRange, KeyValue, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
 import * as fc from 'fast-check';
@@ -177,5 +177,27 @@ describe('a large range', () => {
     await commit();
     await mvcc.rangeParts(rangeOf({}), patient).next(1_500);
     expect(backend.fetches).toEqual([1_024, 476]);
+  });
+
+  it('needs hardly a value for its keys alone', async () => {
+    const { backend, mvcc, write, commit } = open();
+    write(0, 3_000, 'value');
+    await commit();
+    await mvcc.range(rangeOf({ keysOnly: true }), patient);
+    expect({ fetches: backend.fetches, ownReads: backend.ownReads }).toEqual({ fetches: [], ownReads: 8 });
+  });
+
+  it('still sorts its keys alone by their values', async () => {
+    const { mvcc, write } = open();
+    for (let at = 0; at < 20; at++) write(at, at + 1, `${99 - at}`);
+    const { kvs } = await mvcc.range(rangeOf({ keysOnly: true, sortTarget: RangeRequest_SortTarget.VALUE }), patient);
+    expect(kvs.map((kv) => hex(KeyValue.decode(kv).key))).toEqual(Array.from({ length: 20 }, (_, at) => hex(keyAt(19 - at))));
+  });
+
+  it('is not cached for its keys alone if its values would not fit', async () => {
+    const { mvcc, write } = open({ cachedBytesMax: 1 << 20 });
+    write(0, 1_000, 'x'.repeat(2_000));
+    for (let time = 0; time < 3; time++) await mvcc.range(rangeOf({ keysOnly: true }), patient);
+    expect(mvcc.index.hot?.bytes).toBe(0);
   });
 });

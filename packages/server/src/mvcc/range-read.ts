@@ -1,10 +1,10 @@
 import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { hashOfBytes, successor } from '../storage/backend/bytes.ts';
 import { allocateUnsafe } from '../storage/backend/slab.ts';
-import { readHead } from './head-row.ts';
+import { type Head, readHead } from './head-row.ts';
 import { canSelect, hasFilter, passesFilter, select } from './hot-selection.ts';
 import type { KeyIndex, KeyVersion } from './key-index.ts';
-import { fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value.ts';
+import { encodeKv, fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value.ts';
 import { KvSorter } from './kv-sorter.ts';
 import { LookupQueue } from './lookup-queue.ts';
 import type { Revisions } from './revisions.ts';
@@ -61,6 +61,9 @@ const rowsPerCheck = 32;
 const bytesPerRow = 8192;
 // Number of keys in memory that take about as long to pass as an ordinary row.
 const hotKeysPerRow = 64;
+// Number of values that a read of keys alone still looks up, because the cache of ranges decides by their size.
+const sampledKvs = 8;
+const noBytes = new Uint8Array(0);
 
 /**
  * Reads a range at one revision, however long the read takes.
@@ -101,6 +104,7 @@ export class RangeRead {
   readonly #lookups: LookupQueue;
   /** Set if the scan only selects versions, and leaves their KeyValues to `#lookups`. */
   readonly #isSelecting: boolean;
+  readonly #needsValues: boolean;
   /** Set once all keys of the range are found and counted. */
   #isScanned = false;
   /** Number of keys that pass the filters, for a range in memory. */
@@ -123,7 +127,8 @@ export class RangeRead {
     this.#wanted = wantedOf(request);
     this.#sink = sink;
     this.#lookups = new LookupQueue(index, revision);
-    this.#isSelecting = mayFetch && isInOrder(request) && index.hasOnlyPointers;
+    this.#isSelecting = mayFetch && !request.keysOnly && isInOrder(request) && index.hasOnlyPointers;
+    this.#needsValues = !request.keysOnly || request.sortTarget === RangeRequest_SortTarget.VALUE;
   }
 
   /** Resolves when the next step may begin. Never rejects. */
@@ -341,8 +346,14 @@ export class RangeRead {
   }
 
   /** Takes a key, unless it has no version. Returns the bytes that it has read. @param selected - set if the value is left for later */
-  #takeVersion(key: Uint8Array, version: Version | undefined, selected: KeyVersion[] | undefined): number {
+  #takeVersion(key: Uint8Array, version: Head | Version | undefined, selected: KeyVersion[] | undefined): number {
     if (version === undefined) return 0;
+    if (!this.#needsValues && 'version' in version && this.#count >= sampledKvs) {
+      const { createRevision, main } = version;
+      const kv = encodeKv({ key, value: noBytes, createRevision, modRevision: main, version: version.version, lease: 0n });
+      this.#take(kv, (this.#scannedBytes ?? 0) / this.#count);
+      return kv.length;
+    }
     if (selected === undefined) {
       const kv = kvOf(this.#index.tables, version);
       this.#take(kv);
@@ -354,9 +365,10 @@ export class RangeRead {
     return 0;
   }
 
-  #take(kv: Uint8Array | undefined): void {
+  /** @param storedBytes - size of the KeyValue with its value */
+  #take(kv: Uint8Array | undefined, storedBytes: number = kv?.length ?? 0): void {
     this.#count++;
-    if (this.#scannedBytes !== undefined) this.#scannedBytes += kv?.length ?? 0;
+    if (this.#scannedBytes !== undefined) this.#scannedBytes += storedBytes;
     if (kv === undefined || this.#wanted <= 0 || !passes(kv, this.#request)) return;
     this.#wanted--;
     if (this.#wanted === 0) this.#lastWanted = new Uint8Array(keyOf(kv));
