@@ -1,6 +1,6 @@
 import { ResponseHeader } from '@conclave/protocol';
 import { allocate, allocateUnsafe } from '../storage/backend/slab.ts';
-import type { KvSink, RangeResult } from './range-read.ts';
+import { batchBytes, type KvSink, type RangeResult } from './range-read.ts';
 import { encodeKvs, encodeTail } from './range-response.ts';
 import type { Slicer } from './slicer.ts';
 import { putVarint, varintSize } from './varint.ts';
@@ -56,7 +56,7 @@ export class EncodedResponse implements KvSink {
     this.#parts = undefined;
   }
 
-  /** Adds encoded fields, without copying them. */
+  /** Adds encoded fields, without copying them. Large ones must have a buffer of their own, which {@link join} frees. */
   add(fields: Uint8Array): void {
     this.#parts?.push(fields);
     this.#grow(fields.length);
@@ -96,10 +96,11 @@ export class EncodedResponse implements KvSink {
     };
   }
 
-  /** Returns the whole message. Copies a large one in slices, because it would delay heartbeats. */
+  /** Returns the whole message, once. Copies a large one in slices, because it would delay heartbeats. */
   join(slicer: Slicer): Uint8Array | Promise<Uint8Array> {
     const parts = this.#parts;
     if (parts === undefined) throw new Error('the response was dropped');
+    this.drop();
     const header = ResponseHeader.encode(this.header ?? {});
     // Sums the parts again, so that every byte is certain to be written.
     const size = parts.reduce((sum, part) => sum + part.length, 0);
@@ -124,6 +125,8 @@ export class EncodedResponse implements KvSink {
 async function copySliced(parts: readonly Uint8Array[], copy: (part: Uint8Array) => void, slicer: Slicer): Promise<void> {
   for (const part of parts) {
     copy(part);
+    // Left to the garbage collector, the parts would stay beside the message, and cause full collections of the heap.
+    if (part.length >= batchBytes) (part.buffer as ArrayBuffer).transfer(0);
     if (slicer.isSpent()) await slicer.nextSlice();
   }
 }

@@ -686,6 +686,17 @@ describe('encodeRangeResponse', () => {
     expect(Buffer.compare(await sink.join(slicer), encodeRangeResponse(header, result))).toBe(0);
     expect(slices).toBeGreaterThan(5);
   });
+
+  it('frees the large parts of a response while it joins them', async () => {
+    const sink = new EncodedResponse(2 ** 30);
+    const shared = Uint8Array.of(1, 2);
+    const large = new Uint8Array(2 << 20).fill(3);
+    for (const part of [shared, large]) sink.add(part);
+    const slicer = { isSpent: () => false, nextSlice: () => Promise.resolve() };
+    expect((await sink.join(slicer)).subarray(2, 6)).toEqual(Uint8Array.of(1, 2, 3, 3));
+    expect([shared.length, large.length]).toEqual([2, 0]);
+    expect(() => sink.join(slicer)).toThrow('dropped');
+  });
 });
 
 describe('mvcc keys and values', () => {
