@@ -1,24 +1,27 @@
 /** Length of the prefix of every message: a flag (1 if compressed) and the message length as a 32-bit big-endian number. */
 export const prefixLength = 5;
 
-const firstPiece = 16 * 1024;
-
 /**
- * Splits a stream of bytes into gRPC messages. Each message has one buffer, which grows as its bytes arrive: a peer that
+ * Splits a stream of bytes into gRPC messages. Each message has one buffer, which grows as its bytes arrive: a client that
  * announces a large message costs no memory before it sends it, and the size of the pieces does not matter. The error
  * message is gRPC's own.
  */
 export class MessageAssembler {
   readonly #maxBytes: number;
+  readonly #firstBytes: number;
   readonly #prefix: Buffer = Buffer.alloc(prefixLength);
   #prefixFill = 0;
   #message: Buffer | undefined;
   #fill = 0;
   #end = 0;
 
-  /** @param maxBytes limit for a message as sent, without its prefix. */
-  constructor(maxBytes: number) {
+  /**
+   * @param maxBytes limit for a message as sent, without its prefix.
+   * @param isAskedFor true for responses. Their buffers begin with up to 256 MiB, because growing copies a large one twice.
+   */
+  constructor(maxBytes: number, isAskedFor = false) {
     this.#maxBytes = maxBytes;
+    this.#firstBytes = isAskedFor ? 256 << 20 : 16 << 10;
   }
 
   /** Returns the messages completed by `data`, each with its prefix. Throws if a message is longer than the limit. */
@@ -66,7 +69,7 @@ export class MessageAssembler {
     const length = this.#prefix.readUInt32BE(1);
     if (length > this.#maxBytes) throw new Error(`grpc: received message larger than max (${length} vs. ${this.#maxBytes})`);
     this.#end = prefixLength + length;
-    this.#message = Buffer.allocUnsafe(Math.min(this.#end, firstPiece));
+    this.#message = Buffer.allocUnsafe(Math.min(this.#end, this.#firstBytes));
     this.#prefix.copy(this.#message);
     this.#fill = prefixLength;
     this.#prefixFill = 0;

@@ -251,7 +251,7 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
         return next;
       }
     }
-    this.#assembler ??= new MessageAssembler(this.#messageBytesMax);
+    this.#assembler ??= new MessageAssembler(this.#messageBytesMax, !this.#isRequest);
     const next = Math.min(end, at + this.#assembler.missingBytes);
     try {
       const [whole] = this.#assembler.write(bytes.subarray(at, next));
