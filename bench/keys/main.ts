@@ -1,12 +1,13 @@
 // `npm run bench -- keys`: compares the server with etcd on random keys, through etcd's Go client, and exits with 1 if a floor is
 // missed. Needs Linux, Go, and a machine on which nothing else runs: the disk's counters include all processes.
 //
-//   --before 00a60365          measures this commit instead of the last release; puts, gets, ranges and locks must keep 0.9 of its rates
+//   --before 00a60365          measures this commit instead of the last release; puts, gets, ranges, lists and locks must keep 0.9 of its rates
 //   --etcd PATH                default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that build.sh builds
 //   --subjects ours,etcd       of ours, before, etcd
-//   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000), leases (three members, 1,000)
+//   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000), leases (three members, 1,000),
+//                              lists (four prefixes of 100,000, which our SDK reads too; about two minutes with --rounds 3)
 //   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, locks, replace, memory, rest, start, embedded,
-//                              expiring (500 keys a second that expire after 200 s; ∞ is a lock that was not free 30 s after its TTL)
+//                              expiring (500 keys a second that expire after 200 s; ∞ is a lock that was not free 30 s after its TTL), lists
 //   --scale 0.05               multiplies the numbers of keys and puts; the puts then no longer fill whole cycles
 //   --rounds 7 --ms 1000       number and length of the short turns: gets, locks, replace. Ranges take 3, warm-ups 4, `paced` 15, `rest` 60
 //   --passes 1                 number of the long turns: puts, paced, compaction, compacting, start
@@ -15,6 +16,7 @@
 //   --keep DIR                 keeps a copy of the filled data dirs there, and starts from it if it exists
 import { mkdirSync } from 'node:fs';
 import { deviceOf } from './device.ts';
+import { listRateTitles } from './lists.ts';
 import { chosen, positive, refuse, subjectsOf } from './options.ts';
 import { measure, type RowName, rowNames } from './rows.ts';
 import { Store } from './store.ts';
@@ -65,12 +67,12 @@ function putGoals(mode: string): Plan['goals'] {
   };
 }
 
-const plans: Readonly<Record<'large' | 'small' | 'three' | 'leases', Plan>> = {
+const plans: Readonly<Record<'large' | 'small' | 'three' | 'leases' | 'lists', Plan>> = {
   large: {
     members: 1,
     keys: 1_000_000,
     cycles: 3,
-    rows: rowNames.filter((row) => row !== 'rest' && row !== 'embedded' && row !== 'expiring'),
+    rows: rowNames.filter((row) => !['rest', 'embedded', 'expiring', 'lists'].includes(row)),
     goals: {
       ...putGoals(''),
       ...putGoals(', compacting'),
@@ -115,6 +117,13 @@ const plans: Readonly<Record<'large' | 'small' | 'three' | 'leases', Plan>> = {
     },
   },
   leases: { members: 3, keys: keysMin, cycles: 1, rows: ['expiring'], goals: { 'failed writes': { floor: 0, isAbsolute: true } } },
+  lists: {
+    members: 1,
+    keys: 100_000,
+    cycles: 1,
+    rows: ['lists'],
+    goals: Object.fromEntries(listRateTitles.map((title) => [title, { ...keptRate, floor: 1, aim: 2 }])),
+  },
 };
 
 export async function benchKeys(options: Options): Promise<unknown> {
@@ -126,12 +135,12 @@ export async function benchKeys(options: Options): Promise<unknown> {
     passes: positive(options, 'passes', 1),
   };
   const asked = chosen(options, 'rows', rowNames);
-  const scenes = chosen(options, 'scenes', ['large', 'small', 'three', 'leases'])
+  const scenes = chosen(options, 'scenes', ['large', 'small', 'three', 'leases', 'lists'])
     .map((name) => ({ ...plans[name], rows: plans[name].rows.filter((row) => asked.includes(row)) }))
     .filter(({ rows }) => rows.some((row) => row !== 'memory' && row !== 'rest'));
   if (scenes.length === 0)
     refuse(
-      'the scenes have none of these rows. The scene large has all but rest, embedded and expiring; memory and rest need another row as their load',
+      'the scenes have none of these rows. The scene large has all but rest, embedded, expiring and lists; memory and rest need another row as their load',
     );
   const subjects = subjectsOf(options);
   const load = buildGo('load');
@@ -154,7 +163,16 @@ export async function benchKeys(options: Options): Promise<unknown> {
     };
     const stores: Store[] = [];
     for (const subject of subjects) stores.push(await Store.open(subject, { members, keys, load, dir, keep }));
-    await measure({ stores, rows, cycles, cyclePuts: Math.ceil(cyclePuts * scale), ttlSeconds: Math.ceil(200 * scale), ...turns, record });
+    await measure({
+      stores,
+      keys,
+      rows,
+      cycles,
+      cyclePuts: Math.ceil(cyclePuts * scale),
+      ttlSeconds: Math.ceil(200 * scale),
+      ...turns,
+      record,
+    });
     for (const store of stores) await store[Symbol.asyncDispose]();
   }
   console.log(`\n${table.toString()}`);

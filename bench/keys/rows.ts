@@ -1,6 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { embeddedStart } from './embedded-start.ts';
 import { expiringKeys } from './expiring.ts';
+import { largeLists } from './lists.ts';
 import type { Cost, Order, Store } from './store.ts';
 
 export const rowNames = [
@@ -10,6 +11,7 @@ export const rowNames = [
   'compacting',
   'gets',
   'ranges',
+  'lists',
   'space',
   'locks',
   'replace',
@@ -25,6 +27,7 @@ export type RowName = (typeof rowNames)[number];
 /** The stores of all subjects, with the same keys. */
 export interface Scene {
   readonly stores: readonly Store[];
+  readonly keys: number;
   readonly rows: readonly RowName[];
   /** Puts in which our server writes all deferred index entries once, and the number of such cycles to measure. */
   readonly cyclePuts: number;
@@ -56,6 +59,7 @@ export async function measure(scene: Scene): Promise<void> {
   if (has('compacting')) await inLongTurns(scene, (store) => putsWhileCompacting(scene, store));
   if (has('gets')) await inShortTurns(scene, 'get', 'gets a second');
   if (has('ranges')) await inShortTurns(scene, 'range', 'ranges of 500 a second', rangeTurns);
+  if (has('lists')) await largeLists(scene);
   if (has('space')) for (const store of scene.stores) await space(scene, store);
   if (has('locks')) {
     await inShortTurns(scene, 'lock', 'locks a second');

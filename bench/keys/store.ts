@@ -15,6 +15,8 @@ export interface Order {
     | 'connect'
     | 'fill'
     | 'fill-objects'
+    | 'fill-list'
+    | 'list'
     | 'put'
     | 'paced'
     | 'get'
@@ -27,6 +29,17 @@ export interface Order {
   readonly count?: number;
   readonly ms?: number;
   readonly compactEvery?: number;
+  readonly list?: List;
+}
+
+/** See `list` in load/main.go. */
+export interface List {
+  readonly prefix: string;
+  readonly valueBytes?: number;
+  readonly isOrdered?: boolean;
+  readonly keysOnly?: boolean;
+  readonly pageSize?: number;
+  readonly revision?: number;
 }
 
 export interface Outcome {
@@ -35,6 +48,7 @@ export interface Outcome {
   readonly p99Ms: number;
   readonly fileBytes: number;
   readonly inUseBytes: number;
+  readonly revision: number;
 }
 
 /** CPU time of all members, and writes to the device. */
@@ -157,7 +171,7 @@ export class Store implements AsyncDisposable {
     const line = await Promise.race([this.#outcomes.next(), this.#failure]);
     const outcome: Outcome & { readonly error?: string } = line.done ? { error: 'the load generator ended' } : JSON.parse(line.value);
     if (outcome.error !== undefined) throw new Error(`${order.action} on ${this.subject.name}: ${outcome.error}`);
-    if (!['get', 'range', 'status'].includes(order.action)) this.#lastWriteAt = performance.now();
+    if (!['get', 'range', 'list', 'status'].includes(order.action)) this.#lastWriteAt = performance.now();
     if (order.action === 'put' || order.action === 'paced') this.replacedVersions += outcome.calls;
     if (order.action === 'compact') this.replacedVersions = 0;
     return outcome;

@@ -45,6 +45,20 @@ type order struct {
 	Ms     int64
 	// Puts between two compactions. 0: none.
 	CompactEvery int64
+	List         list
+}
+
+// The keys that "fill-list" writes, and how "list" reads them.
+type list struct {
+	Prefix     string
+	ValueBytes int
+	// Writes the keys in their own order instead of a random one.
+	IsOrdered bool
+	KeysOnly  bool
+	// 0: all keys at once.
+	PageSize int64
+	// 0: the latest.
+	Revision int64
 }
 
 type outcome struct {
@@ -53,6 +67,7 @@ type outcome struct {
 	P99Ms      float64 `json:"p99Ms"`
 	FileBytes  int64   `json:"fileBytes"`
 	InUseBytes int64   `json:"inUseBytes"`
+	Revision   int64   `json:"revision"`
 	Error      string  `json:"error,omitempty"`
 }
 
@@ -98,9 +113,13 @@ func perform(ctx context.Context, o order) (outcome, error) {
 	case "connect":
 		return outcome{}, connect(ctx)
 	case "fill":
-		return fill(ctx, keyPrefix, int64(len(ids)), valueBytes)
+		return fill(ctx, int64(len(ids)), list{Prefix: keyPrefix, ValueBytes: valueBytes})
 	case "fill-objects":
-		return fill(ctx, objectPrefix, objects, objectBytes)
+		return fill(ctx, objects, list{Prefix: objectPrefix, ValueBytes: objectBytes})
+	case "fill-list":
+		return fill(ctx, int64(len(ids)), o.List)
+	case "list":
+		return timeList(ctx, o.List)
 	case "put":
 		return drive(ctx, o, func(ctx context.Context, _, _ int64) error { return put(ctx, o.CompactEvery) })
 	case "paced":
@@ -136,7 +155,7 @@ func perform(ctx context.Context, o order) (outcome, error) {
 		if err != nil {
 			return outcome{}, err
 		}
-		return outcome{FileBytes: status.DbSize, InUseBytes: status.DbSizeInUse}, nil
+		return outcome{FileBytes: status.DbSize, InUseBytes: status.DbSizeInUse, Revision: status.Header.Revision}, nil
 	}
 	return outcome{}, fmt.Errorf("unknown action %q", o.Action)
 }
@@ -213,11 +232,15 @@ func drive(ctx context.Context, o order, call func(ctx context.Context, worker, 
 	return outcome{Calls: done.Load(), Seconds: time.Since(start).Seconds()}, err
 }
 
-func fill(ctx context.Context, prefix string, keys int64, bytes int) (outcome, error) {
+func fill(ctx context.Context, keys int64, l list) (outcome, error) {
 	return drive(ctx, order{Count: (keys + putsPerTxn - 1) / putsPerTxn}, func(ctx context.Context, _, txn int64) error {
 		var ops []clientv3.Op
 		for at := txn * putsPerTxn; at < min(keys, (txn+1)*putsPerTxn); at++ {
-			ops = append(ops, clientv3.OpPut(name(prefix, idOf(at)), randomValue(bytes)))
+			id := idOf(at)
+			if l.IsOrdered {
+				id = ids[at]
+			}
+			ops = append(ops, clientv3.OpPut(name(l.Prefix, id), randomValue(l.ValueBytes)))
 		}
 		_, err := client.Txn(ctx).Then(ops...).Commit()
 		return err
@@ -241,6 +264,40 @@ func read(ctx context.Context, expected int, key string, options ...clientv3.OpO
 		err = fmt.Errorf("read %d keys at %s instead of %d", len(answer.Kvs), key, expected)
 	}
 	return answer, err
+}
+
+func timeList(ctx context.Context, l list) (outcome, error) {
+	start := time.Now()
+	keys, err := readList(ctx, l)
+	if err == nil && keys != len(ids) {
+		err = fmt.Errorf("read %d keys at %s instead of %d", keys, l.Prefix, len(ids))
+	}
+	return outcome{Calls: 1, Seconds: time.Since(start).Seconds()}, err
+}
+
+// Returns the number of keys. Reads pages as Kubernetes does: each from behind the last key, at the revision of the first.
+func readList(ctx context.Context, l list) (keys int, err error) {
+	from, revision := l.Prefix, l.Revision
+	for {
+		options := []clientv3.OpOption{
+			clientv3.WithRange(clientv3.GetPrefixRangeEnd(l.Prefix)), clientv3.WithLimit(l.PageSize), clientv3.WithRev(revision),
+		}
+		if l.KeysOnly {
+			options = append(options, clientv3.WithKeysOnly())
+		}
+		page, err := client.Get(ctx, from, options...)
+		if err != nil {
+			return 0, err
+		}
+		keys += len(page.Kvs)
+		if !page.More {
+			return keys, nil
+		}
+		from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
+		if revision == 0 {
+			revision = page.Header.Revision
+		}
+	}
 }
 
 // Open loop: a put starts when it is due, whether or not earlier ones are answered. Its time counts from its start,
