@@ -139,6 +139,11 @@ export class StmAttempt implements StmTransaction {
     );
   }
 
+  /** Returns whether the body has written the key with this id. */
+  writes(id: string): boolean {
+    return this.#writes.has(id);
+  }
+
   /** Returns the id of a key that the body has read and written, and that has changed since. Calls that only read a key do not compete. */
   contestedKey({ kvs }: Found): string | undefined {
     const isChanged = (id: string): boolean => kvs.get(id)?.modRevision !== this.#reads.get(id)?.kv?.modRevision;

@@ -82,6 +82,33 @@ test('a body that throws passes its turn on', async () => {
   expect(await Promise.all(calls)).toEqual([1, 'failed', 2]);
 });
 
+test.each(['returns', 'throws'])('calls whose body %s without a write after a conflict do not wait for each other', async (end) => {
+  const claim = (): Promise<void> =>
+    client.stm(async (tx) => {
+      if ((await tx.get('count')) === '0') tx.put('count', '1');
+      else if (end === 'throws') throw new Error('taken');
+    });
+  expect(await roundTripsOf(times(200, () => claim().catch(() => undefined)))).toBeLessThanOrEqual(4);
+});
+
+test('calls that find a stock sold out do not wait for each other, although an earlier body has thrown', async () => {
+  const refused = (attempt: number): Promise<void> | undefined => (attempt > 1 ? Promise.reject(new Error('no funds')) : undefined);
+  const buy = (): Promise<void> =>
+    client.stm(async (tx) => {
+      const sold = Number(await tx.get('count'));
+      if (sold < 5) tx.put('count', `${sold + 1}`);
+    });
+  const calls = [buy(), increment({ work: refused }).catch(() => undefined), ...times(200, buy)];
+  expect(await roundTripsOf(calls)).toBeLessThanOrEqual(20);
+});
+
+test('bodies that throw among those that write cost the others few attempts', async () => {
+  const refused = (attempt: number): Promise<void> | undefined => (attempt > 1 ? Promise.reject(new Error('no funds')) : undefined);
+  const calls = times(200, (at) => (at % 2 === 0 ? increment({ attemptsMax: 4 }) : increment({ work: refused }).catch(() => undefined)));
+  await store.run(Promise.all(calls));
+  expect((await store.run(client.get('count')))?.value).toBe('100');
+});
+
 test('a call that waits for its turn ends at its deadline or signal, and the others go on', async () => {
   const caller = new AbortController();
   store.runtime.timer(20, () => caller.abort());

@@ -7,6 +7,8 @@ interface Line {
   readonly waiting: Map<StmTurn, () => void>;
   /** Number of times that the turn has passed on. */
   passes: number;
+  /** Number of holders in a row that have ended without writing the key. */
+  unusedTurns: number;
 }
 
 /** Calls of one client that have met a conflict, by the id of its key. */
@@ -20,6 +22,8 @@ export class StmTurn {
   readonly #host: WaitHost;
   readonly #lines: StmLines;
   #key: string | undefined;
+  /** Unused turns in a row after which this call goes ahead without the turn. Doubles each time, so that few attempts are in vain. */
+  #unusedTurnsMax = 1;
 
   constructor(host: WaitHost, lines: StmLines) {
     this.#host = host;
@@ -30,12 +34,12 @@ export class StmTurn {
   take(key: string): boolean {
     if (key !== this.#key) this.pass();
     this.#key = key;
-    return this.#lines.getOrInsertComputed(key, () => ({ holder: this, waiting: new Map(), passes: 0 })).holder === this;
+    return this.#lines.getOrInsertComputed(key, () => ({ holder: this, waiting: new Map(), passes: 0, unusedTurns: 0 })).holder === this;
   }
 
   /**
    * Waits for the turn, after `take` has returned false. Takes it from a holder that keeps it for all of `patienceMs`, such as one with a
-   * slow body.
+   * slow body. Returns without it if the holders no longer write.
    *
    * @throws ConclaveError `cancelled`, `deadline-exceeded`
    */
@@ -48,7 +52,8 @@ export class StmTurn {
       this.#host.parked?.add(part);
       return () => this.#host.parked?.delete(part);
     };
-    while (line.holder !== this) {
+    const unusedTurnsMax = this.#unusedTurnsMax;
+    while (line.holder !== this && this.#unusedTurnsMax === unusedTurnsMax) {
       const { passes } = line;
       await waitUntil<void>(
         this.#host,
@@ -63,14 +68,26 @@ export class StmTurn {
     line.waiting.delete(this);
   }
 
-  /** Leaves the line. If this call has the turn, the next one gets it. */
-  pass(): void {
+  /**
+   * Leaves the line. If this call has the turn, the next one gets it.
+   *
+   * @param isUnused - true if the call ends without writing the key. The others may do the same, and then need no turns.
+   */
+  pass(isUnused = false): void {
     const line = this.#key === undefined ? undefined : this.#lines.get(this.#key);
     line?.waiting.delete(this);
     if (line?.holder !== this) return;
     const [next] = line.waiting.keys();
     if (next === undefined) this.#lines.delete(this.#key as string);
     else giveTurn(line, next);
+    line.unusedTurns = isUnused ? line.unusedTurns + 1 : 0;
+    if (!isUnused) return;
+    for (const [other, wake] of line.waiting) {
+      if (line.unusedTurns < other.#unusedTurnsMax) continue;
+      other.#unusedTurnsMax *= 2;
+      line.waiting.delete(other);
+      wake();
+    }
   }
 }
 

@@ -75,6 +75,9 @@ export async function runStm<T>(
   let found: Found | undefined;
   /** Set for an attempt that begins right after a conflict, with the values that the failed commit has read. */
   let isRepeat = false;
+  /** Id of the last key for which the call has competed. */
+  let contested: string | undefined;
+  let hasWrittenContested = false;
   try {
     for (let attempts = 1; ; attempts++) {
       limit.check();
@@ -82,6 +85,7 @@ export async function runStm<T>(
       try {
         const result = (await resultOf(await body(attempt), () => [engine.closed])) as T;
         found = await attempt.commit();
+        hasWrittenContested = found === undefined && contested !== undefined && attempt.writes(contested);
         if (found === undefined) return result;
       } catch (error) {
         // The revision of the first read was compacted before the last read. The next attempt uses a newer one.
@@ -91,6 +95,7 @@ export async function runStm<T>(
       if (attempts >= attemptsMax) throw conflict(attempts);
       firstMs ??= engine.runtime.monotonic() - startedAt;
       const key = found && attempt.contestedKey(found);
+      if (!isRepeat) contested = key ?? contested;
       if (isRepeat) {
         isRepeat = false;
         turn.pass();
@@ -106,7 +111,7 @@ export async function runStm<T>(
       }
     }
   } finally {
-    turn.pass();
+    turn.pass(!hasWrittenContested);
   }
 }
 
