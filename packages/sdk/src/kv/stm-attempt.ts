@@ -139,9 +139,11 @@ export class StmAttempt implements StmTransaction {
     );
   }
 
-  /** Returns whether the body has written the key with this id. */
+  /** Returns whether the body has written the key with this id. The deletion of a key that it has found absent does not count. */
   writes(id: string): boolean {
-    return this.#writes.has(id);
+    const write = this.#writes.get(id);
+    const isAbsent = this.#reads.has(id) && this.#reads.get(id)?.kv === undefined;
+    return write !== undefined && (write.value !== undefined || !isAbsent);
   }
 
   /** Returns the id of a key that the body has read and written, and that has changed since. Calls that only read a key do not compete. */

@@ -91,6 +91,16 @@ test.each(['returns', 'throws'])('calls whose body %s without a write after a co
   expect(await roundTripsOf(times(200, () => claim().catch(() => undefined)))).toBeLessThanOrEqual(4);
 });
 
+test('calls that delete a key which is gone already do not wait for each other', async () => {
+  const take = (): Promise<string | undefined> =>
+    client.stm(async (tx) => {
+      const value = await tx.get('count');
+      tx.delete('count');
+      return value;
+    });
+  expect(await roundTripsOf(times(200, take))).toBeLessThanOrEqual(6);
+});
+
 test('calls that find a stock sold out do not wait for each other, although an earlier body has thrown', async () => {
   const refused = (attempt: number): Promise<void> | undefined => (attempt > 1 ? Promise.reject(new Error('no funds')) : undefined);
   const buy = (): Promise<void> =>
