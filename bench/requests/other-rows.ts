@@ -127,6 +127,11 @@ async function view(client: Client, scale: number): Promise<Row[]> {
   return [
     {
       name: `a view's \`get\`, ${keys.length.toLocaleString('en')} keys`,
+      ours: (at) => tenants.get(wanted[at]!),
+      others: { 'a `Map`': (at) => map.get(wanted[at]!) },
+    },
+    {
+      name: `the same with \`.value\`, ${keys.length.toLocaleString('en')} keys`,
       ours: (at) => tenants.get(wanted[at]!)!.value,
       others: { 'a `Map`': (at) => map.get(wanted[at]!)!.value },
     },

@@ -7,6 +7,9 @@ import type { Slices } from '../timing/slices.ts';
 import type { ViewChange, ViewResync } from './view-change.ts';
 import type { IndexFunction } from './view-options.ts';
 
+/** Matches a key that is its own id. Converting it to bytes would take several times as long as finding it. */
+export const ascii: RegExp = /^[ -~]+$/;
+
 /** New content of a view. */
 export interface Replacement {
   readonly content: Content;
@@ -28,6 +31,11 @@ export class ViewStore {
 
   get size(): number {
     return this.#content.kvs.size;
+  }
+
+  /** True while every key has been its own id. Text that is found as an id then needs no check. */
+  get hasOnlyAscii(): boolean {
+    return this.#content.hasOnlyAscii;
   }
 
   /** @param id - id of the key without the namespace */
@@ -115,6 +123,7 @@ function writtenChange(kv: KeyValue, old: KeyValue | undefined, revision: bigint
 class Content {
   readonly kvs: IdMap<KeyValue> = new IdMap();
   readonly indexes: Map<string, Index> = new Map();
+  hasOnlyAscii = true;
 
   constructor(indexes: Readonly<Record<string, IndexFunction>>) {
     for (const [name, valuesOf] of Object.entries(indexes)) this.indexes.set(name, new Index(valuesOf));
@@ -123,6 +132,7 @@ class Content {
   put(id: string, kv: KeyValue): void {
     for (const index of this.indexes.values()) index.put(id, kv);
     this.kvs.set(id, kv);
+    this.hasOnlyAscii &&= ascii.test(id);
   }
 
   remove(id: string): void {

@@ -17,7 +17,7 @@ import type { ViewChange, ViewResync } from './view-change.ts';
 import { type FollowerSink, ViewFollower } from './view-follower.ts';
 import type { IndexFunction, ViewReadOptions } from './view-options.ts';
 import type { ViewState } from './view-state.ts';
-import { type Replacement, ViewStore } from './view-store.ts';
+import { ascii, type Replacement, ViewStore } from './view-store.ts';
 
 const readOptions = new KnownOptions<ViewReadOptions>('a read of a view', {
   deadlineMs: true,
@@ -25,9 +25,6 @@ const readOptions = new KnownOptions<ViewReadOptions>('a read of a view', {
   atLeast: true,
   maxStaleMs: true,
 });
-
-/** Matches a key that is its own id. Converting it to bytes would take several times as long as finding it. */
-const ascii = /^[ -~]+$/;
 
 /** Components and settings of a view. */
 export interface ViewInit {
@@ -121,6 +118,8 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   get(key: Key, options?: ViewReadOptions): KeyValue | undefined | Promise<KeyValue | undefined> {
     if (options !== undefined) return this.reach(options).then(() => this.get(key));
     this.#assertUsable();
+    const quick = typeof key === 'string' && this.#store.hasOnlyAscii ? this.#store.get(key) : undefined;
+    if (quick !== undefined) return quick;
     const id = typeof key === 'string' && ascii.test(key) ? key : idOf(wholeStore.key(key));
     const found = this.#store.get(id);
     if (found === undefined) this.#assertTarget(this.#prefixId + id);
