@@ -21,12 +21,8 @@ export function processName(process: { application: string; host: string; pid: n
   return process ? `${process.application} on ${process.host}, pid ${process.pid}` : 'an unknown process';
 }
 
-/** Quotes a word for a command that the user may copy. Spells out the characters that cannot be seen. */
+/** Quotes a word so that every POSIX shell reads it as it is. */
 export function shellWord(word: string): string {
   // zsh expands a word that begins with `=`.
-  if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
-  if (!/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
-  const escaped = (text: string): string =>
-    [...new TextEncoder().encode(text)].map((byte) => `\\x${byte.toString(16).padStart(2, '0')}`).join('');
-  return `$'${word.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}'\\]/gu, escaped)}'`;
+  return /^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 }

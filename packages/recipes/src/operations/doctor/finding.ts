@@ -185,12 +185,19 @@ export function withProblems(
 /** Returns a line for a shell, or null if an argument cannot be typed. */
 export function commandLine(verb: string, names: readonly string[], options: readonly string[] = []): string | null {
   const words = names.some((name) => name.startsWith('-')) ? [...options, '--', ...names] : [...names, ...options];
-  return words.some((word) => /[\0\ufffd]/.test(word)) ? null : ['conclave', verb, ...words.map(shellWord)].join(' ');
+  return words.some((word) => /[\0\ufffd]/.test(word)) ? null : ['conclave', verb, ...words.map(visibleWord)].join(' ');
 }
 
 /** Returns the command that forgets an entry, for the text of a fix. */
 export function forgetLine(kind: string, name: string): string {
   return commandLine(`forget ${kind}`, [name]) ?? `conclave forget ${kind}, with its name`;
+}
+
+/** Spells out the characters that cannot be seen. bash and zsh read that form, but not every sh does. */
+function visibleWord(word: string): string {
+  if (!/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(word)) return shellWord(word);
+  const escaped = (text: string): string => Buffer.from(text).toString('hex').replace(/../g, '\\x$&');
+  return `$'${word.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}'\\]/gu, escaped)}'`;
 }
 
 /** Returns whether a wait that began at this time is reported. The time comes from the clock of another process. */
