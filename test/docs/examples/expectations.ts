@@ -25,7 +25,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
 
   'docs/guides/command.md': {
     servers: both,
-    prints: ['cart/accounts/42 cart\nkilled by ada\nada kill shop new-checkout payments fail\n', 'enabled\n'],
+    prints: ['cart/accounts/42 cart\nkilled by ada\nada kill shop new-checkout payments fail\n', 'enabled\n', 'cart stops its work\n'],
   },
 
   'docs/guides/configuration.md': {

@@ -68,7 +68,7 @@ export async function checkPrograms(page: string, expectation: Expectation & { t
   }
 
   const complaints = stderr.split('\n').filter((line) => line !== '' && !line.startsWith('(Use `node --trace-warnings'));
-  expect(complaints).toEqual(warns.map((code) => expect.stringContaining(`[${code}]`)));
+  expect(complaints, stderr).toEqual(warns.map((code) => expect.stringContaining(`[${code}]`)));
   for (const part of prints ?? []) expect(stdout).toMatch(part);
   const code = programs.join('\n');
   if (comments === 'are the whole output') expect(stdout.trim().split('\n')).toEqual(commentsOf(code));
