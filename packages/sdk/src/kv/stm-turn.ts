@@ -24,6 +24,8 @@ export class StmTurn {
   #key: string | undefined;
   /** Unused turns in a row after which this call goes ahead without the turn. Doubles each time, so that few attempts are in vain. */
   #unusedTurnsMax = 1;
+  /** Set when the current wait has ended without the turn. */
+  #mayGoAhead = false;
 
   constructor(host: WaitHost, lines: StmLines) {
     this.#host = host;
@@ -52,8 +54,8 @@ export class StmTurn {
       this.#host.parked?.add(part);
       return () => this.#host.parked?.delete(part);
     };
-    const unusedTurnsMax = this.#unusedTurnsMax;
-    while (line.holder !== this && this.#unusedTurnsMax === unusedTurnsMax) {
+    this.#mayGoAhead = false;
+    while (line.holder !== this && !this.#mayGoAhead) {
       const { passes } = line;
       await waitUntil<void>(
         this.#host,
@@ -85,6 +87,7 @@ export class StmTurn {
     for (const [other, wake] of line.waiting) {
       if (line.unusedTurns < other.#unusedTurnsMax) continue;
       other.#unusedTurnsMax *= 2;
+      other.#mayGoAhead = true;
       line.waiting.delete(other);
       wake();
     }
