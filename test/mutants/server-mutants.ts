@@ -101,7 +101,7 @@ export const serverMutants: readonly Mutant[] = [
     name: 'long-run-of-deleted-rows-without-a-pause',
     origin: 'counting a range of a million keys that were just deleted was a turn of a second',
     edits: [
-      server('storage/backend/merge-layers', 'value === undefined && !withDeleted', 'value === undefined && (!withDeleted || left > 0)'),
+      server('storage/backend/merge-layers', 'value !== undefined || withDeleted', 'value !== undefined || (withDeleted && left < 0)'),
     ],
     finders: [unit('mvcc/mvcc', 'just emptied')],
   },

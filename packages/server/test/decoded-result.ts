@@ -14,7 +14,6 @@ export function decoded(applied: Applied): Decoded {
   return applied;
 }
 
-/** Returns the bytes of a response that is small enough to be joined at once. */
 export function joined(response: EncodedResponse): Uint8Array {
-  return response.join({ isSpent: () => false, nextSlice: () => Promise.resolve() }) as Uint8Array;
+  return new Uint8Array(Buffer.concat(response.finish().parts));
 }

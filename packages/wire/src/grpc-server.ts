@@ -7,6 +7,7 @@ import { type CallMemory, countedBytes, type MemoryHolder } from './calls/call-m
 import { dispatch } from './calls/dispatch.ts';
 import type { GrpcServer, GrpcServerOptions } from './calls/grpc.ts';
 import { MessageAssembler, prefixLength } from './calls/message-assembler.ts';
+import { type Encoded, joined } from './calls/message-parts.ts';
 import {
   divertStreams,
   encodingOf,
@@ -316,8 +317,9 @@ class GrpcServerStream implements ServerStream, MemoryHolder {
     this.#drainListener = listener;
   }
 
-  write(bytes: Uint8Array): boolean {
+  write(response: Encoded): boolean {
     if (this.#ended || this.#cancelled) return false;
+    const bytes = joined(response);
     const length = bytes.length + prefixLength;
     this.#bufferedBytes += length;
     this.#count();

@@ -20,6 +20,7 @@ export { type CallMemory, type CallStage, countedBytes, type MemoryHolder } from
 export type { GrpcImplementation } from './calls/grpc.ts';
 export type { HttpHandler, HttpRequest, HttpResponse } from './calls/http-exchange.ts';
 export { type Loopback, type LoopbackOptions, type LoopbackServer, loopback } from './calls/loopback.ts';
+export { type Encoded, isEncoded, joined, joining, MessageParts } from './calls/message-parts.ts';
 export { type MessageCodec, StatusError, type UnaryHandler, unaryRoute } from './calls/service.ts';
 export { describeError } from './messages/describe-error.ts';
 export { handedOut, isHandedOut, KnownOptions } from './messages/known-options.ts';

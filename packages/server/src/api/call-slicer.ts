@@ -2,7 +2,7 @@ import { wireErrors } from '@conclave/protocol';
 import { type CallContext, type Runtime, StatusError } from '@conclave/wire';
 import type { Slicer } from '../mvcc/slicer.ts';
 
-export type Cancellable = Pick<CallContext, 'isCancelled'>;
+export type Cancellable = Pick<CallContext, 'isCancelled' | 'sendsParts'>;
 
 const sliceMs = 2;
 

@@ -20,7 +20,7 @@ import {
   WatchCreateRequest_FilterType,
   WatchResponse,
 } from '@conclave/protocol';
-import { type CallContext, StatusError } from '@conclave/wire';
+import { type CallContext, joined, StatusError } from '@conclave/wire';
 import { BadDiskError, badDisk, outcomeTrailer, refusal } from '../refusal.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { serveRange, serveTxn } from './kv.ts';
@@ -186,7 +186,7 @@ export class Contention {
 
   /** Makes a linearizable read. */
   async read(request: Init<RangeRequest>): Promise<RangeResponse> {
-    return RangeResponse.decode(await serveRange(this.#member, RangeRequest.create(request), this.#caller, this.#call));
+    return RangeResponse.decode(joined(await serveRange(this.#member, RangeRequest.create(request), this.#caller, this.#call)));
   }
 
   /** Waits for the next events of the keys. Resolves with none if history is compacted: the keys must then be read again. */
@@ -264,7 +264,7 @@ export class Contention {
 
   async #txn(request: Init<TxnRequest>, caller = this.#caller): Promise<TxnResponse> {
     const bytes = TxnRequest.encode(request);
-    return TxnResponse.decode(await serveTxn(this.#member, { request: TxnRequest.decode(bytes), bytes }, caller, this.#call));
+    return TxnResponse.decode(joined(await serveTxn(this.#member, { request: TxnRequest.decode(bytes), bytes }, caller, this.#call)));
   }
 }
 

@@ -9,12 +9,13 @@ import {
   type RequestOp,
   type TxnRequest,
 } from '@conclave/protocol';
-import { type CallContext, isPromise, type StatusError } from '@conclave/wire';
+import { type CallContext, type Encoded, isPromise, joining, type StatusError } from '@conclave/wire';
 import { checkDeleteRange, checkPut, checkRange, checkTxn, decodeTxn } from '../apply/check.ts';
 import { isReadOnlyTxn, isSerializableTxn } from '../apply/txn-plan.ts';
 import { EncodedResponse } from '../mvcc/encoded-response.ts';
 import type { RangeResult } from '../mvcc/range-read.ts';
 import { encodeRangeResponse } from '../mvcc/range-response.ts';
+import { inSlices } from '../mvcc/slicer.ts';
 import { overLimit } from '../refusal.ts';
 import type { Admission } from './admission.ts';
 import { afterBarrier } from './after-barrier.ts';
@@ -32,6 +33,8 @@ import { isSorted, withinBudget } from './within-budget.ts';
 
 /** Size above which a denied txn is not validated, so that a caller without rights cannot block the member with it. */
 const maxDeniedTxnBytes = 16 * 1024;
+/** Largest response that is joined without a pause. */
+const unslicedBytesMax = 1024 * 1024;
 
 /** `etcdserverpb.KV`. As in etcd, an invalid request is refused as invalid even if its caller may not make it. */
 export function kvRoutes(
@@ -41,7 +44,7 @@ export function kvRoutes(
 ): ServiceRoutes<typeof KV> {
   const { range, rangeStream, put, deleteRange, txn, compact } = KV.methods;
   const txnInput = { ...txn.input, decode: (bytes: Uint8Array) => decodeTxn(bytes, member.limits.maxTxnOps) };
-  const serveInTurn = (request: RangeRequest, caller: Caller, call: CallContext): Uint8Array | Promise<Uint8Array> => {
+  const serveInTurn = (request: RangeRequest, caller: Caller, call: CallContext): Encoded | Promise<Encoded> => {
     if (request.rangeEnd.length > 0) return admission.list(call, () => serveRange(member, request, caller, call));
     const batch = request.keysOnly && call.metadata(batchField) !== undefined ? keepAlives.nextBatch() : undefined;
     if (batch === undefined) return serveRange(member, request, caller, call);
@@ -69,14 +72,9 @@ export function kvRoutes(
   };
 }
 
-export function serveRange(
-  member: ServedMember,
-  request: RangeRequest,
-  caller: Caller,
-  call: Cancellable,
-): Uint8Array | Promise<Uint8Array> {
+export function serveRange(member: ServedMember, request: RangeRequest, caller: Caller, call: Cancellable): Encoded | Promise<Encoded> {
   checkRange(request);
-  const read = (): Uint8Array | Promise<Uint8Array> =>
+  const read = (): Encoded | Promise<Encoded> =>
     withinBudget(member, {
       call,
       requestBytes: request.key.length + request.rangeEnd.length,
@@ -96,7 +94,7 @@ interface Attempt {
 }
 
 /** The response of a read, or undefined if it has to wait for memory. */
-type Attempted = Uint8Array | undefined | Promise<Uint8Array | undefined>;
+type Attempted = Encoded | undefined | Promise<Encoded | undefined>;
 
 function readRange(member: ServedMember, request: RangeRequest, attempt: Attempt): Attempted {
   // The revision in the header is that of the moment the read began, even if writes come in between its slices.
@@ -118,30 +116,28 @@ function readRange(member: ServedMember, request: RangeRequest, attempt: Attempt
 
 /** @throws StatusError `response-too-large` */
 function bytesOfRead(member: ServedMember, response: EncodedResponse, { call, share }: Attempt): Attempted {
-  if (!response.isDropped) return response.join(new CallSlicer(member.runtime, call));
+  if (!response.isDropped) return finished(member, response, call);
   if (share.isAdmitted || response.size > member.limits.maxResponseBytes) throw tooLarge(member, response);
   return undefined;
 }
 
 /** @throws StatusError `response-too-large`, which says whether the request has written; `too-many-requests` if it has not */
-function bytesOfWrite(member: ServedMember, response: EncodedResponse, call: Cancellable): Uint8Array | Promise<Uint8Array> {
+function bytesOfWrite(member: ServedMember, response: EncodedResponse, call: Cancellable): Encoded | Promise<Encoded> {
   if (response.isDropped) throw tooLarge(member, response);
-  const slicer = new CallSlicer(member.runtime, call);
-  if (response.size <= smallBytes) return response.join(slicer);
+  if (response.size <= smallBytes) return response.finish();
   const { budget } = member;
   const share = budget.shareOfWrite(response.size);
-  if (share !== undefined) return joinWith(share, response, slicer);
+  if (share !== undefined) return Promise.try(finished, member, response, call).finally(() => share.release());
   if (!response.hasWritten) throw budget.statusAt('unserved');
   const limit = `${budget.limitBytes} bytes for all requests and responses`;
   throw lostResponse(`the limit is ${limit}: ask for fewer keys at a time, or raise --max-in-flight-bytes`, response);
 }
 
-async function joinWith(share: Share, response: EncodedResponse, slicer: CallSlicer): Promise<Uint8Array> {
-  try {
-    return await response.join(slicer);
-  } finally {
-    share.release();
-  }
+/** Joins a large response in slices if the transport needs it in one piece, because that would delay heartbeats. */
+function finished({ runtime }: ServedMember, response: EncodedResponse, call: Cancellable): Encoded | Promise<Encoded> {
+  const message = response.finish();
+  if (call.sendsParts === true || message.length <= unslicedBytesMax) return message;
+  return inSlices(joining(message), new CallSlicer(runtime, call));
 }
 
 function tooLarge({ limits }: ServedMember, response: EncodedResponse): StatusError {
@@ -164,7 +160,7 @@ function serveDeleteRange(
   { request, bytes }: Received<DeleteRangeRequest>,
   caller: Caller,
   call: Cancellable,
-): Promise<Uint8Array> {
+): Promise<Encoded> {
   checkDeleteRange(request);
   return propose(member, 'deleteRange', bytes, caller).then((response) => bytesOfWrite(member, response, call));
 }
@@ -175,7 +171,7 @@ export function serveTxn(
   { request, bytes }: Received<TxnRequest>,
   caller: Caller,
   call: Cancellable,
-): Promise<Uint8Array> {
+): Promise<Encoded> {
   checkTxn(request, member.limits.maxTxnOps);
   if (isReadOnlyTxn(request)) return serveReadTxn(member, { request, bytes }, caller, call);
   const full = refuseWithoutSpace(member, txnCost(request));
@@ -192,10 +188,10 @@ async function serveReadTxn(
   { request, bytes }: Received<TxnRequest>,
   caller: Caller,
   call: Cancellable,
-): Promise<Uint8Array> {
+): Promise<Encoded> {
   const sorts = ({ requestRange }: RequestOp): boolean => requestRange !== undefined && isSorted(requestRange);
-  const read = (): Uint8Array | Promise<Uint8Array> =>
-    withinBudget<Uint8Array>(member, {
+  const read = (): Encoded | Promise<Encoded> =>
+    withinBudget<Encoded>(member, {
       call,
       requestBytes: bytes.length,
       isSorted: request.success.some(sorts) || request.failure.some(sorts),

@@ -1,9 +1,9 @@
 import { type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget, type RangeStreamResponse } from '@conclave/protocol';
-import { isPromise, type MemoryHolder } from '@conclave/wire';
+import { isPromise, type MemoryHolder, MessageParts } from '@conclave/wire';
 import { checkRange } from '../apply/check.ts';
 import type { RangePart, RangeParts } from '../mvcc/range-parts.ts';
 import type { KvSink } from '../mvcc/range-read.ts';
-import { encodeKvs, encodeRangeResponse } from '../mvcc/range-response.ts';
+import { encodeHeaderField, encodeKvs, encodeTail } from '../mvcc/range-response.ts';
 import { putVarint, varintSize } from '../mvcc/varint.ts';
 import { overLimit, refusal } from '../refusal.ts';
 import { afterBarrier } from './after-barrier.ts';
@@ -147,8 +147,10 @@ class RangeStreaming implements MemoryHolder {
 
   /** Reads and sends one chunk. As a separate function, it lets the chunk be freed while the stream waits. */
   async #sendChunk(parts: Parts, maxKvs: number, revision: number): Promise<{ bytes: number; hasRoom: boolean; isLast: boolean }> {
-    const { kvs, end } = await parts.next(maxKvs);
-    const response = end === undefined ? encodeKvs(kvs) : encodeRangeResponse(headerAt(this.#member, revision), { kvs, ...end });
+    const { pieces, end } = await parts.next(maxKvs);
+    const response = new MessageParts(
+      end === undefined ? pieces : [encodeHeaderField(headerAt(this.#member, revision)), ...pieces, encodeTail(end)],
+    );
     const hasRoom = this.#stream.write(wrap(response));
     this.movedBytes += response.length;
     this.#share?.release();
@@ -168,8 +170,8 @@ class RangeStreaming implements MemoryHolder {
     const parts = this.#member.mvcc.rangeParts(this.#request, this.#slicer);
     try {
       for (let maxKvs = 1, bytes = 0; ; maxKvs *= 2) {
-        const { kvs, end } = await parts.next(maxKvs);
-        bytes += kvs.reduce((sum, kv) => sum + kv.length, 0);
+        const { pieces, end } = await parts.next(maxKvs);
+        bytes += new MessageParts(pieces).length;
         if (bytes > smallBytes || end !== undefined) return bytes <= smallBytes;
       }
     } finally {
@@ -234,7 +236,7 @@ class SortedParts implements KvSink, Parts {
   next(maxKvs: number): Promise<RangePart> {
     const kvs = this.#kvs.slice(this.#sent, this.#sent + maxKvs);
     this.#sent += kvs.length;
-    return Promise.resolve({ kvs, end: this.#sent === this.#kvs.length ? this.#end : undefined });
+    return Promise.resolve({ pieces: [encodeKvs(kvs)], end: this.#sent === this.#kvs.length ? this.#end : undefined });
   }
 
   /** Does nothing: the result needs no revision any more. */
@@ -252,11 +254,9 @@ function nextSize(kvs: number, bytes: number, targetBytes: number): number {
 }
 
 /** Encodes a RangeStreamResponse, whose only field is the given RangeResponse. */
-function wrap(rangeResponse: Uint8Array): Uint8Array {
-  const start = 1 + varintSize(rangeResponse.length);
-  const bytes = new Uint8Array(start + rangeResponse.length);
-  bytes[0] = rangeResponseTag;
-  putVarint(bytes, 1, rangeResponse.length);
-  bytes.set(rangeResponse, start);
-  return bytes;
+function wrap({ parts, length }: MessageParts): MessageParts {
+  const start = new Uint8Array(1 + varintSize(length));
+  start[0] = rangeResponseTag;
+  putVarint(start, 1, length);
+  return new MessageParts([start, ...parts]);
 }

@@ -1,6 +1,6 @@
 import type { Init, MethodDescriptor } from '@conclave/protocol';
 import { StatusCode } from '@conclave/protocol';
-import { type CallContext, isBytes, isError, type Route, type ServerStream, StatusError, unaryRoute } from '@conclave/wire';
+import { type CallContext, type Encoded, isEncoded, isError, type Route, type ServerStream, StatusError, unaryRoute } from '@conclave/wire';
 import { refusalBeforeLog } from '../refusal.ts';
 import type { Access, Caller } from './access.ts';
 import type { LeaderGuard } from './leader-guard.ts';
@@ -17,7 +17,7 @@ export type Answer<O> = Init<O> & object;
 export type { Caller };
 
 /** Returns the response, or its encoded bytes, at once or later. */
-export type Handler<I, O> = (request: I, caller: Caller, call: CallContext) => O | Uint8Array | Promise<O | Uint8Array>;
+export type Handler<I, O> = (request: I, caller: Caller, call: CallContext) => O | Encoded | Promise<O | Encoded>;
 
 /** A request and the bytes it was decoded from: those enter the log. */
 export interface Received<I> {
@@ -119,7 +119,7 @@ export class RouteBinder {
 
   /** Returns the function that serves or refuses the unary calls which were not admitted at once. */
   #reconsidering<I, O, Input>(method: MethodDescriptor<I, O>, handler: Handler<Input, Answer<O>>, { onDenied }: RouteOptions<Input>) {
-    return async (request: I, input: Input, call: CallContext): Promise<Answer<O> | Uint8Array> => {
+    return async (request: I, input: Input, call: CallContext): Promise<Answer<O> | Encoded> => {
       const caller = await this.#access.reconsider(method, request, call).catch((error: unknown) => {
         onDenied?.(error, input);
         throw error;
@@ -218,8 +218,8 @@ export class ServedStream<I, O> {
   }
 
   /** False: wait for `onDrain`. */
-  write(message: Answer<O> | Uint8Array): boolean {
-    return this.#raw.write(isBytes(message) ? message : this.#method.output.encode(message));
+  write(message: Answer<O> | Encoded): boolean {
+    return this.#raw.write(isEncoded(message) ? message : this.#method.output.encode(message));
   }
 
   pause(): void {

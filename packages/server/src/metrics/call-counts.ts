@@ -1,5 +1,5 @@
 import { StatusCode } from '@conclave/protocol';
-import type { CallContext, Route, Runtime, ServerStream, UnaryReply } from '@conclave/wire';
+import type { CallContext, Encoded, Route, Runtime, ServerStream, UnaryReply } from '@conclave/wire';
 import type { Histogram } from '../histogram.ts';
 import type { SlowCalls } from './slow-calls.ts';
 
@@ -59,7 +59,7 @@ export class CallCounts {
     };
   }
 
-  sent(message: Uint8Array): void {
+  sent(message: Encoded): void {
     this.sentMessages++;
     this.sentBytes += message.length;
   }
@@ -130,7 +130,7 @@ class CountedReply implements UnaryReply {
     this.#started = started;
   }
 
-  send(response: Uint8Array): void {
+  send(response: Encoded): void {
     this.#started.reply.send(response);
     this.#counts.sent(response);
     this.#ended(StatusCode.OK, response.length);

@@ -211,7 +211,7 @@ function scanOver(
 ): Iterable<Row> {
   const layer = layerOf(layers, table);
   if (layer === undefined || layer.size === 0) return stored.scan(table, start, end, options);
-  const { reverse = false, keysOnly = false } = options;
-  const older: Iterator<LayerRow> = stored.scan(table, start, end, { reverse, keysOnly })[Symbol.iterator]();
+  const { reverse = false, keysOnly = false, reusesBytes = false } = options;
+  const older: Iterator<LayerRow> = stored.scan(table, start, end, { reverse, keysOnly, reusesBytes })[Symbol.iterator]();
   return mergeLayers([layer.scan(start, end, reverse), older], options);
 }

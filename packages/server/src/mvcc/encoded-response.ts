@@ -1,14 +1,11 @@
 import { ResponseHeader } from '@conclave/protocol';
-import { allocate, allocateUnsafe } from '../storage/backend/slab.ts';
-import { batchBytes, type KvSink, type RangeResult } from './range-read.ts';
-import { encodeKvs, encodeTail } from './range-response.ts';
-import type { Slicer } from './slicer.ts';
+import { MessageParts } from '@conclave/wire';
+import { allocate } from '../storage/backend/slab.ts';
+import type { KvSink, RangeResult } from './range-read.ts';
+import { encodeHeaderField, encodeKvs, encodeTail } from './range-response.ts';
 import { putVarint, varintSize } from './varint.ts';
 
-const headerTag = 0x0a;
 const noBytes = new Uint8Array(0);
-/** Largest response that is joined without a pause. */
-const unslicedBytesMax = 1024 * 1024;
 
 interface ResponseMemory {
   growTo(bytes: number): boolean;
@@ -56,7 +53,7 @@ export class EncodedResponse implements KvSink {
     this.#parts = undefined;
   }
 
-  /** Adds encoded fields, without copying them. Large ones must have a buffer of their own, which {@link join} frees. */
+  /** Adds encoded fields, without copying them. Large ones must have a buffer of their own: see {@link MessageParts}. */
   add(fields: Uint8Array): void {
     this.#parts?.push(fields);
     this.#grow(fields.length);
@@ -96,38 +93,17 @@ export class EncodedResponse implements KvSink {
     };
   }
 
-  /** Returns the whole message, once. Copies a large one in slices, because it would delay heartbeats. */
-  join(slicer: Slicer): Uint8Array | Promise<Uint8Array> {
+  /** Returns the whole message, once. */
+  finish(): MessageParts {
     const parts = this.#parts;
     if (parts === undefined) throw new Error('the response was dropped');
     this.drop();
-    const header = ResponseHeader.encode(this.header ?? {});
-    // Sums the parts again, so that every byte is certain to be written.
-    const size = parts.reduce((sum, part) => sum + part.length, 0);
-    const bytes = allocateUnsafe(1 + varintSize(header.length) + header.length + size);
-    bytes.set(header, putFieldStart(bytes, 0, headerTag, header.length));
-    let at = bytes.length - size;
-    const copy = (part: Uint8Array): void => {
-      bytes.set(part, at);
-      at += part.length;
-    };
-    if (size > unslicedBytesMax) return copySliced(parts, copy, slicer).then(() => bytes);
-    parts.forEach(copy);
-    return bytes;
+    return new MessageParts([encodeHeaderField(this.header ?? ResponseHeader.create()), ...parts]);
   }
 
   #grow(bytes: number): void {
     this.#size += bytes;
     if (this.#size > this.maxBytes || this.#memory?.growTo(this.#size) === false) this.drop();
-  }
-}
-
-async function copySliced(parts: readonly Uint8Array[], copy: (part: Uint8Array) => void, slicer: Slicer): Promise<void> {
-  for (const part of parts) {
-    copy(part);
-    // Left to the garbage collector, the parts would stay beside the message, and cause full collections of the heap.
-    if (part.length >= batchBytes) (part.buffer as ArrayBuffer).transfer(0);
-    if (slicer.isSpent()) await slicer.nextSlice();
   }
 }
 

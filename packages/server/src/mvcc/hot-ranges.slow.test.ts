@@ -3,7 +3,7 @@ import { VirtualRuntime } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
 import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import type { Row, ScanOptions, Table } from '../storage/backend/backend.ts';
+import type { PackedValues, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import type { DataFormat } from './format-converter.ts';
@@ -32,13 +32,15 @@ class CountingBackend extends MemoryBackend {
   }
 
   /** Leaves out every third value, as the writer's thread may, and mixes up every fifth. */
-  async getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<(Uint8Array | undefined)[]> {
+  async getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<PackedValues> {
     this.fetches++;
-    return Array.from({ length: keys.length / keyBytes }, (_, at) =>
+    const values = Array.from({ length: keys.length / keyBytes }, (_, at) =>
       at % 3 === 2
         ? undefined
         : (at % 5 === 4 ? this.peek : super.get).call(this, table, keys.subarray(at * keyBytes, (at + 1) * keyBytes)),
     );
+    const upTo = (end: number): Buffer => Buffer.concat(values.slice(0, end).filter((value) => value !== undefined));
+    return { bytes: new Uint8Array(upTo(values.length)).buffer, ends: Int32Array.from(values, (_, at) => upTo(at + 1).length) };
   }
 
   override *scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Generator<Row, undefined> {

@@ -1,4 +1,4 @@
-import type { BackendView, RowCount } from '../storage/backend/backend.ts';
+import type { BackendView, PackedValues, RowCount } from '../storage/backend/backend.ts';
 import { bytesOfText, compareBytes, hashOfBytes } from '../storage/backend/bytes.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
@@ -143,7 +143,7 @@ export class KeyIndex {
    * Looks up the KeyValues of many versions on another thread, because each costs several misses of the processor's cache. It may leave
    * out any of them. Returns undefined if that is not worth it, or not possible now.
    */
-  fetch(versions: readonly Position[]): Promise<readonly (Uint8Array | undefined)[]> | undefined {
+  fetch(versions: readonly Position[]): Promise<PackedValues> | undefined {
     if (versions.length < this.stepRows / 4 || versions.some(({ sub }) => sub < 0)) return undefined;
     const keyBytes = wantedRow.length;
     const keys = new Uint8Array(versions.length * keyBytes);
@@ -170,7 +170,9 @@ export class KeyIndex {
   /** Returns the rows of `head` as they are stored or deferred. Deleted keys may appear, without a value, so that the reader can pause. */
   heads(scan: KeyScan): Iterable<LayerRow> {
     const { start, end, reverse, keysOnly } = scan;
-    const stored = this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly });
+    // A reader keeps a row that is a KeyValue.
+    const reusesBytes = scan.reusesBytes === true && this.hasOnlyPointers;
+    const stored = this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly, reusesBytes });
     return this.#deferred === undefined || this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, this.#deferred);
   }
 
@@ -188,10 +190,11 @@ export class KeyIndex {
     return { count, next };
   }
 
-  /** Returns the keys with their versions at an older revision. */
+  /** Returns the keys with their versions at an older revision. The bytes of a key are valid until the next is read. */
   scanAt(scan: KeyScan, revision: number): Iterable<KeyAt> {
     // In format 1, `past` has every version.
-    const heads = this.format === 1 ? [] : this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false });
+    const heads =
+      this.format === 1 ? [] : this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false, reusesBytes: true });
     return scanAt(this.tables, heads, scan, revision);
   }
 

@@ -1,12 +1,21 @@
-import { type Init, KeyRange, KeyValue, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
+import {
+  type Init,
+  KeyRange,
+  KeyValue,
+  RangeRequest,
+  RangeRequest_SortOrder,
+  RangeRequest_SortTarget,
+  RangeResponse,
+} from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
 import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import type { Table } from '../storage/backend/backend.ts';
+import type { PackedValues, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { Mvcc } from './mvcc.ts';
+import type { RangePart } from './range-parts.ts';
 import type { Slicer } from './slicer.ts';
 
 const bytes = (text: string): Uint8Array => new Uint8Array(Buffer.from(text, 'latin1'));
@@ -20,6 +29,7 @@ const patient: Slicer = { isSpent: () => false, nextSlice: () => Promise.resolve
 class ThreadedBackend extends MemoryBackend {
   /** Number of keys in each lookup. */
   readonly fetches: number[] = [];
+  readonly buffers: ArrayBuffer[] = [];
   pending = 0;
   pendingMax = 0;
   /** Values that the reading thread has looked up itself. */
@@ -32,15 +42,37 @@ class ThreadedBackend extends MemoryBackend {
     return super.get(table, key);
   }
 
-  async getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<(Uint8Array | undefined)[]> {
+  async getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<PackedValues> {
     const length = keys.length / keyBytes;
     const values = Array.from({ length }, (_, at) => super.get(table, keys.subarray(at * keyBytes, (at + 1) * keyBytes)));
     this.fetches.push(length);
     this.pendingMax = Math.max(this.pendingMax, ++this.pending);
     await new Promise(setImmediate);
     this.pending--;
-    return this.isUnreliable ? values.map((_, at) => (at % 3 === 2 ? undefined : values[at % 5 === 4 ? at - 1 : at])) : values;
+    const found = packed(
+      this.isUnreliable ? values.map((_, at) => (at % 3 === 2 ? undefined : values[at % 5 === 4 ? at - 1 : at])) : values,
+    );
+    this.buffers.push(found.bytes);
+    return found;
   }
+
+  /** Overwrites a row as soon as it may. */
+  override *scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Generator<Row, undefined> {
+    for (const { key, value } of super.scan(table, start, end, options)) {
+      const row = { key: new Uint8Array(key), value: new Uint8Array(value) };
+      yield row;
+      if (options?.reusesBytes) for (const used of [row.key, row.value]) used.fill(0xaa);
+    }
+  }
+}
+
+function packed(values: readonly (Uint8Array | undefined)[]): PackedValues {
+  let end = 0;
+  const ends = Int32Array.from(values, (value) => {
+    end += value?.length ?? 0;
+    return end;
+  });
+  return { bytes: new Uint8Array(Buffer.concat(values.filter((value) => value !== undefined))).buffer, ends };
 }
 
 function open(bounds: Partial<StoreBounds> = {}) {
@@ -138,6 +170,14 @@ describe('a large range', () => {
     expect(backend.ownReads).toBeLessThan(10_240 / 3);
   });
 
+  it('frees the values that the other thread has looked up', async () => {
+    const { backend, mvcc, write, commit } = open();
+    write(0, 3_000, 'value');
+    await commit();
+    await mvcc.range(rangeOf({}), patient);
+    expect(backend.buffers.map(({ detached }) => detached)).toEqual([true, true, true]);
+  });
+
   it('uses the other thread at an old revision too', async () => {
     const { backend, mvcc, write, commit } = open();
     for (const value of ['old', 'new']) write(0, 3_000, value);
@@ -159,13 +199,14 @@ describe('a large range', () => {
       const { mvcc, request, slicer, all } = await prepare(given);
       const expected = all.slice(0, given.limit || keys);
       const parts = mvcc.rangeParts(request, slicer);
+      const kvsOf = ({ pieces }: RangePart) => RangeResponse.decode(Buffer.concat(pieces)).kvs.map((kv) => KeyValue.encode(kv));
       const kvs: Uint8Array[] = [];
       let part = await parts.next(maxKvs);
       for (; part.end === undefined; part = await parts.next(maxKvs)) {
-        expect(part.kvs).toHaveLength(maxKvs);
-        kvs.push(...part.kvs);
+        expect(kvsOf(part)).toHaveLength(maxKvs);
+        kvs.push(...kvsOf(part));
       }
-      expect([...kvs, ...part.kvs].map(hex)).toEqual(expected);
+      expect([...kvs, ...kvsOf(part)].map(hex)).toEqual(expected);
       expect(part.end).toEqual({ count: all.length, more: expected.length < all.length });
     });
     await fc.assert(property, { numRuns: repetitions(100, 2_000), seed: 1 });

@@ -1,10 +1,11 @@
+import type { PackedValues } from '../storage/backend/backend.ts';
 import type { HotKey } from './hot-ranges.ts';
 import type { KeyIndex, KeyVersion } from './key-index.ts';
 
 interface Batch {
   readonly versions: readonly (HotKey | KeyVersion)[];
   /** KeyValues of the versions, as far as another thread has found them. */
-  fetched: readonly (Uint8Array | undefined)[];
+  fetched: PackedValues | undefined;
   /** Set while that thread is at work on them. */
   fetching: Promise<void> | undefined;
 }
@@ -20,6 +21,8 @@ export class LookupQueue {
   readonly #index: KeyIndex;
   readonly #revision: number;
   readonly #batches: Batch[] = [];
+  /** Buffers of the batches that are shifted to their end. */
+  readonly #spent: ArrayBuffer[] = [];
   /** Position of the next version in the first batch. */
   #next = 0;
   /** Moving average of the size of a KeyValue. */
@@ -50,7 +53,7 @@ export class LookupQueue {
     if (versions.length === 0) return;
     const fetches = this.#batches.filter(({ fetching }) => fetching !== undefined).length;
     const lookup = fetches >= fetchesMax || 'text' in versions[0]! ? undefined : this.#index.fetch(versions);
-    const batch: Batch = { versions, fetched: [], fetching: undefined };
+    const batch: Batch = { versions, fetched: undefined, fetching: undefined };
     batch.fetching = lookup?.then((kvs) => {
       batch.fetched = kvs;
       batch.fetching = undefined;
@@ -68,9 +71,21 @@ export class LookupQueue {
     if (this.#next === versions.length) {
       this.#batches.shift();
       this.#next = 0;
+      if (fetched !== undefined) this.#spent.push(fetched.bytes);
     }
-    const kv = 'text' in version ? this.#index.kvOf(version, this.#revision) : this.#index.kvAt(version, fetched[at]);
+    const kv = 'text' in version ? this.#index.kvOf(version, this.#revision) : this.#index.kvAt(version, fetched && valueAt(fetched, at));
     this.#kvBytes += (kv.length - this.#kvBytes) / 64;
     return kv;
   }
+
+  /** Frees the bytes of KeyValues that were shifted. The caller must have copied them all. */
+  free(): void {
+    for (const bytes of this.#spent.splice(0)) bytes.transfer(0);
+  }
+}
+
+function valueAt({ bytes, ends }: PackedValues, at: number): Uint8Array | undefined {
+  const start = at === 0 ? 0 : (ends[at - 1] ?? 0);
+  const end = ends[at] ?? 0;
+  return end > start ? new Uint8Array(bytes, start, end - start) : undefined;
 }

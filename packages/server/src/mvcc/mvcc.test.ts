@@ -1,5 +1,5 @@
 import { KeyRange, KeyValue, RangeRequest, RangeResponse, ResponseHeader } from '@conclave/protocol';
-import type { Runtime } from '@conclave/wire';
+import { joined, type Runtime } from '@conclave/wire';
 import * as fc from 'fast-check';
 import { beforeEach, describe, expect, it } from 'vitest';
 import { type Row, type ScanOptions, type Table, tables } from '../storage/backend/backend.ts';
@@ -44,7 +44,11 @@ class SpoilingBackend extends MemoryBackend {
   }
 
   override *scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Generator<Row, undefined> {
-    for (const row of super.scan(table, start, end, options)) yield { key: this.#give(row.key), value: this.#give(row.value) };
+    for (const row of super.scan(table, start, end, options)) {
+      const given = { key: this.#give(row.key), value: this.#give(row.value) };
+      yield given;
+      if (options?.reusesBytes) for (const used of [given.key, given.value]) used.fill(0xaa);
+    }
   }
 
   spoil(): void {
@@ -333,7 +337,7 @@ describe('mvcc read in slices', () => {
           );
           backend.spoil();
           sink.endRange(result);
-          expect(await sink.join(patient)).toEqual(expectedBytes);
+          expect(new Uint8Array(joined(sink.finish()))).toEqual(expectedBytes);
           compactFully();
         },
       ),
@@ -458,8 +462,9 @@ describe('mvcc read in slices', () => {
     for (let size = 10; ; size *= 2) {
       const part = await parts.next(size);
       backend.spoil();
-      expect(part.kvs.length).toBeLessThanOrEqual(size);
-      found.push(...part.kvs.map((kv) => text(KeyValue.decode(kv).key)));
+      const { kvs } = RangeResponse.decode(Buffer.concat(part.pieces));
+      expect(kvs.length).toBeLessThanOrEqual(size);
+      found.push(...kvs.map(({ key }) => text(key)));
       if (part.end !== undefined) {
         expect(part.end).toEqual({ count: 150, more: true });
         break;
@@ -674,28 +679,17 @@ describe('encodeRangeResponse', () => {
     }
   });
 
-  it('returns the same bytes in many short slices', async () => {
+  it('has the same bytes if it is built in parts, and gives them away once', () => {
     for (let at = 0; at < 2000; at++) put(`key${at}`, 'value'.repeat(120));
     const header = ResponseHeader.create({ clusterId: 1n, memberId: 2n, revision: 4, raftTerm: 3 });
     const result = mvcc.rangeSync(rangeOf({ key: bytes('key'), rangeEnd: bytes('kez') }));
-    let slices = 1;
-    const slicer = { isSpent: () => true, nextSlice: async () => void slices++ };
     const sink = new EncodedResponse(2 ** 30);
     sink.header = header;
     sink.endRange(mvcc.rangeSync(rangeOf({ key: bytes('key'), rangeEnd: bytes('kez') }), sink));
-    expect(Buffer.compare(await sink.join(slicer), encodeRangeResponse(header, result))).toBe(0);
-    expect(slices).toBeGreaterThan(5);
-  });
-
-  it('frees the large parts of a response while it joins them', async () => {
-    const sink = new EncodedResponse(2 ** 30);
-    const shared = Uint8Array.of(1, 2);
-    const large = new Uint8Array(2 << 20).fill(3);
-    for (const part of [shared, large]) sink.add(part);
-    const slicer = { isSpent: () => false, nextSlice: () => Promise.resolve() };
-    expect((await sink.join(slicer)).subarray(2, 6)).toEqual(Uint8Array.of(1, 2, 3, 3));
-    expect([shared.length, large.length]).toEqual([2, 0]);
-    expect(() => sink.join(slicer)).toThrow('dropped');
+    const message = sink.finish();
+    expect(message.parts.length).toBeGreaterThan(5);
+    expect(Buffer.compare(joined(message), encodeRangeResponse(header, result))).toBe(0);
+    expect(() => sink.finish()).toThrow('dropped');
   });
 });
 

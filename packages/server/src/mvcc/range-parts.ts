@@ -1,10 +1,11 @@
-import type { RangeRead } from './range-read.ts';
+import { partBytesMax, type RangeRead } from './range-read.ts';
+import { encodeKvs } from './range-response.ts';
 import type { Revisions } from './revisions.ts';
 import type { Slicer } from './slicer.ts';
 
 export interface RangePart {
-  /** KeyValues in wire form. They belong to the caller. */
-  readonly kvs: readonly Uint8Array[];
+  /** KeyValues as fields of a RangeResponse, in pieces. They belong to the caller. */
+  readonly pieces: readonly Uint8Array[];
   /** The totals of the whole range, as in a RangeResponse. Set in the last part only. */
   readonly end: { readonly count: number; readonly more: boolean } | undefined;
 }
@@ -36,19 +37,23 @@ export class RangeParts {
    */
   async next(maxKvs: number): Promise<RangePart> {
     this.#unpin ??= this.#revisions.pin(this.#revisions.resolve(this.revision));
-    let isDone = this.#read.step(this.#slicer, maxKvs);
-    this.#read.keep();
-    while (!isDone && !this.#read.holds(maxKvs)) {
+    const pieces: Uint8Array[] = [];
+    for (let room = maxKvs, bytes = 0; ;) {
+      const isDone = this.#read.step(this.#slicer, room);
+      const kvs = this.#read.part();
+      const piece = encodeKvs(kvs);
+      this.#read.keep();
+      pieces.push(piece);
+      room -= kvs.length;
+      bytes += piece.length;
+      if (isDone) break;
+      if (room <= 0 || bytes >= partBytesMax) return { pieces, end: undefined };
       if (this.#read.fetching !== undefined) await this.#read.fetching;
       await this.#slicer.nextSlice();
-      isDone = this.#read.step(this.#slicer, maxKvs);
-      this.#read.keep();
     }
-    const kvs = this.#read.part();
-    if (!isDone) return { kvs, end: undefined };
     this.close();
     const { count, more } = this.#read.result();
-    return { kvs, end: { count, more } };
+    return { pieces, end: { count, more } };
   }
 
   /**

@@ -45,8 +45,8 @@ interface ReadOptions {
 
 /** Bytes of KeyValues that are handled together when a large range is read or deleted. */
 export const batchBytes: number = 256 * 1024;
-// Bytes at which a part is complete even if it has fewer KeyValues than its reader expected.
-const partBytesMax = 16 * 1024 * 1024;
+/** Bytes at which a part is complete even if it has fewer KeyValues than its reader expected. */
+export const partBytesMax: number = 16 * 1024 * 1024;
 
 /** The keys that a limit has cut off, as the range of the request for the next page. */
 export interface RangeRest {
@@ -151,7 +151,10 @@ export class RangeRead {
     this.#revisions.checkEpoch(this.#epoch);
     if (this.#range === undefined) return this.#readKey();
     if (this.#range.isEmpty()) return true;
-    const pause = new Pause(slicer, () => (room !== undefined && this.holds(room)) || this.#endsEarly);
+    const pause = new Pause(
+      slicer,
+      () => (room !== undefined && (this.#kvs.length >= room || this.#bytes >= partBytesMax)) || this.#endsEarly,
+    );
     if (!this.#hasBegun) this.#begin(pause);
     if (this.#sorted === undefined) {
       const isAtEnd = this.#scanAndCollect(pause, room ?? Number.POSITIVE_INFINITY);
@@ -163,7 +166,7 @@ export class RangeRead {
       this.#sorted = this.#sorter.sorted();
     }
     for (let kv = this.#sorted.next().value; kv !== undefined; kv = this.#sorted.next().value) {
-      this.#collect(kv);
+      this.#collect(asRequested(kv, this.#request));
       if (pause.isDue(kv.length)) return this.#endsEarly;
     }
     return true;
@@ -205,7 +208,7 @@ export class RangeRead {
       if (lookups.size === 0 || lookups.fetching !== undefined) return false;
       const kv = lookups.shift();
       if (this.#scannedBytes !== undefined) this.#scannedBytes += kv.length;
-      this.#collect(kv);
+      this.#collect(asRequested(kv, this.#request));
       pause.isDue(kv.length);
     }
     return true;
@@ -246,16 +249,12 @@ export class RangeRead {
       kvs[this.#owned] = copies.subarray(at, at + kv.length);
       at += kv.length;
     }
-  }
-
-  /** Returns true if a part of `kvs` KeyValues is collected. */
-  holds(kvs: number): boolean {
-    return this.#kvs.length >= kvs || this.#bytes >= partBytesMax;
+    this.#lookups.free();
   }
 
   /** Returns the collected KeyValues and removes them from the read. */
   part(): Uint8Array[] {
-    const kvs = asRequested(this.#kvs, this.#request);
+    const kvs = this.#kvs;
     this.#kvs = [];
     this.#owned = 0;
     this.#bytes = 0;
@@ -276,7 +275,7 @@ export class RangeRead {
     const request = this.#request;
     const count = this.#total ?? this.#count;
     const matched = this.#matched ?? (isCutEarly(request) ? count : (this.#sorter?.added ?? this.#kvs.length));
-    return { kvs: asRequested(this.#kvs, request), count, more: !request.countOnly && request.limit > 0 && matched > request.limit };
+    return { kvs: this.#kvs, count, more: !request.countOnly && request.limit > 0 && matched > request.limit };
   }
 
   #readKey(): boolean {
@@ -309,7 +308,7 @@ export class RangeRead {
   /** Returns true at the end of the range, and false when it is time to pause, or to continue in a cheaper way. */
   #scanRest(keysOnly: boolean, pause: Pause, free: number): boolean {
     const reverse = isReversed(this.#request);
-    const scan = { start: this.#start, end: this.#end, reverse, keysOnly };
+    const scan = { start: this.#start, end: this.#end, reverse, keysOnly, reusesBytes: true };
     const isLatest = this.#isLatest;
     const index = this.#index;
     const selected: KeyVersion[] | undefined = this.#isSelecting && !keysOnly ? [] : undefined;
@@ -365,14 +364,14 @@ export class RangeRead {
     return 0;
   }
 
-  /** @param storedBytes - size of the KeyValue with its value */
-  #take(kv: Uint8Array | undefined, storedBytes: number = kv?.length ?? 0): void {
+  /** @param storedBytes - set if the KeyValue was built without its value, to its size with it */
+  #take(kv: Uint8Array | undefined, storedBytes?: number): void {
     this.#count++;
-    if (this.#scannedBytes !== undefined) this.#scannedBytes += storedBytes;
+    if (this.#scannedBytes !== undefined) this.#scannedBytes += storedBytes ?? kv?.length ?? 0;
     if (kv === undefined || this.#wanted <= 0 || !passes(kv, this.#request)) return;
     this.#wanted--;
     if (this.#wanted === 0) this.#lastWanted = new Uint8Array(keyOf(kv));
-    if (this.#sorter === undefined) this.#collect(kv);
+    if (this.#sorter === undefined) this.#collect(storedBytes === undefined ? asRequested(kv, this.#request) : kv);
     else if (!this.#sorter.add(kv)) this.#sink?.drop();
   }
 
@@ -389,9 +388,9 @@ export function isInOrder(request: RangeRequest): boolean {
 }
 
 /** Removes what keys_only leaves out: the value and, as in etcd since 3.7, the lease, unless the read was sorted by value. */
-function asRequested(kvs: Uint8Array[], { keysOnly, sortTarget }: RangeRequest): Uint8Array[] {
-  if (!keysOnly) return kvs;
-  return kvs.map(sortTarget === RangeRequest_SortTarget.VALUE ? withoutValue : withoutValueAndLease);
+function asRequested(kv: Uint8Array, { keysOnly, sortTarget }: RangeRequest): Uint8Array {
+  if (!keysOnly) return kv;
+  return sortTarget === RangeRequest_SortTarget.VALUE ? withoutValue(kv) : withoutValueAndLease(kv);
 }
 
 /** Decides when a read has to pause. */

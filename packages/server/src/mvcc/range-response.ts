@@ -30,8 +30,13 @@ export function encodeKvs(kvs: readonly Uint8Array[], tag: number = kvTag): Uint
   return bytes;
 }
 
+/** Encodes the first field of any response. */
+export function encodeHeaderField(header: ResponseHeader): Uint8Array {
+  return encodeKvs([encodeHeader(header)], headerTag);
+}
+
 /** Encodes the fields after the KeyValues. Fields with their default value are omitted. */
-export function encodeTail({ more, count }: RangeResult): Uint8Array {
+export function encodeTail({ more, count }: Pick<RangeResult, 'more' | 'count'>): Uint8Array {
   const tail = new Uint8Array((more ? 2 : 0) + (count === 0 ? 0 : 1 + varintSize(count)));
   let at = 0;
   if (more) {

@@ -69,12 +69,26 @@ export function pastAfter(prefix: Uint8Array): Uint8Array {
   return bytes;
 }
 
-/** Returns true if a row of `past` belongs to the key of `prefix`. */
-export function isPastOf(row: Uint8Array, prefix: Uint8Array): boolean {
-  const { length } = prefix;
+/** Returns true if a row of `past` belongs to the key of a prefix, which is the first `length` bytes of `prefix`. */
+export function isPastOf(row: Uint8Array, prefix: Uint8Array, length: number = prefix.length): boolean {
   if (row.length !== length + 8) return false;
   for (let at = length - 1; at >= 0; at--) if (row[at] !== prefix[at]) return false;
   return true;
+}
+
+/** Compares the key of a row in `past` with a key, like `compareBytes`. */
+export function comparePastKey(row: Uint8Array, key: Uint8Array): number {
+  const end = row.length - 10;
+  const { length } = key;
+  let matched = 0;
+  for (let at = 0; at < end; at++) {
+    if (matched === length) return 1;
+    const byte = row[at]!;
+    const difference = byte - key[matched++]!;
+    if (difference !== 0) return difference;
+    if (byte === 0) at++;
+  }
+  return matched - length;
 }
 
 export function pastPrefixOf(row: Uint8Array): Uint8Array {

@@ -4,13 +4,14 @@
  */
 
 import type { Row } from '../storage/backend/backend.ts';
-import { compareBytes } from '../storage/backend/bytes.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
+import { ReusedBytes } from '../storage/backend/reused-bytes.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Tables } from './deferred-rows.ts';
 import { readHead } from './head-row.ts';
 import { isTombstone, keyOf } from './key-value.ts';
 import {
+  comparePastKey,
   isPastOf,
   isPastTombstone,
   keyOfPrefix,
@@ -33,6 +34,8 @@ export interface KeyScan {
   readonly reverse: boolean;
   /** If true, the values only show whether a key exists. */
   readonly keysOnly: boolean;
+  /** See `ScanOptions`. */
+  readonly reusesBytes?: boolean;
 }
 
 /** A version of a key: its place in `log`, or the KeyValue itself. */
@@ -70,7 +73,7 @@ export function isLiveAt(tables: Tables, { key, value }: Row, revision: number):
 
 /**
  * Returns the versions that the keys of a scan had at a revision. Keys that did not exist then appear without one, so that the
- * reader can pause among them.
+ * reader can pause among them. The bytes of a key are valid until the next is read.
  *
  * @param heads - the rows of `head` for the same scan, with deleted ones
  */
@@ -80,16 +83,17 @@ export function* scanAt(tables: Tables, heads: Iterable<LayerRow>, scan: KeyScan
   try {
     let past = pasts.next().value;
     for (const { key, value } of heads) {
-      for (; past !== undefined && compareBytes(past.key, key) * direction < 0; past = pasts.next().value) yield past;
       const head = value && readHead(value);
       let version: Version | undefined = head !== undefined && head.main <= revision ? head : undefined;
-      if (past !== undefined && compareBytes(past.key, key) === 0) {
-        version ??= past.version;
-        past = pasts.next().value;
+      for (let order = -1; past !== undefined && order < 0; past = pasts.next().value) {
+        order = comparePastKey(past.row, key) * direction;
+        if (order > 0) break;
+        if (order < 0) yield keyAtOf(past);
+        else version ??= past.version;
       }
       yield { key, version };
     }
-    for (; past !== undefined; past = pasts.next().value) yield past;
+    for (; past !== undefined; past = pasts.next().value) yield keyAtOf(past);
   } finally {
     pasts.return(undefined);
   }
@@ -101,30 +105,48 @@ export interface KeyAt {
   readonly version: Version | undefined;
 }
 
+/** Like {@link KeyAt}, with a row of the key in `past`. It is valid until the next key is read. */
+interface PastVersion {
+  readonly row: Uint8Array;
+  readonly version: Version | undefined;
+}
+
+function keyAtOf({ row, version }: PastVersion): KeyAt {
+  return { key: keyOfPrefix(pastPrefixOf(row)), version };
+}
+
 /** Returns each key that has rows in `past`, with its version among those. Seeks past a key that has many. */
-function* pastVersions(tables: Tables, { start, end, reverse }: KeyScan, revision: number): Generator<KeyAt, undefined> {
+function* pastVersions(tables: Tables, { start, end, reverse }: KeyScan, revision: number): Generator<PastVersion, undefined> {
+  const memory = new ReusedBytes();
   let from = pastStart(start);
   let to = end && pastStart(end);
   for (let isSeeking = true; isSeeking;) {
     isSeeking = false;
-    let prefix: Uint8Array | undefined;
-    let newest: Row | undefined;
+    let first: Uint8Array | undefined;
+    let version: Version | undefined;
+    let isFound = false;
     let steps = 0;
-    for (const row of tables.scan('past', from, to, { reverse })) {
-      if (prefix === undefined || !isPastOf(row.key, prefix)) {
-        if (prefix !== undefined) yield { key: keyOfPrefix(prefix), version: versionOf(newest) };
-        prefix = pastPrefixOf(row.key);
-        newest = undefined;
+    for (const row of tables.scan('past', from, to, { reverse, reusesBytes: true })) {
+      if (first === undefined || !isPastOf(row.key, first, first.length - 8)) {
+        if (first !== undefined) yield { row: first, version };
+        first = memory.take(row.key.length);
+        first.set(row.key);
+        version = undefined;
+        isFound = false;
         steps = 0;
       }
       // Ascending, the newest version comes first.
-      if (pastMainOf(row.key) <= revision && (reverse || newest === undefined)) newest = row;
+      if (pastMainOf(row.key) <= revision && (reverse || !isFound)) {
+        version = versionOf(row);
+        isFound = true;
+      }
       isSeeking = ++steps > stepsBeforeSeek;
       if (isSeeking) break;
     }
-    if (prefix === undefined) return;
-    const isSettled = !isSeeking || (!reverse && newest !== undefined);
-    yield { key: keyOfPrefix(prefix), version: isSettled ? versionOf(newest) : pastVersionAt(tables, prefix, revision) };
+    if (first === undefined) return;
+    const prefix = pastPrefixOf(first).slice();
+    const isSettled = !isSeeking || (!reverse && isFound);
+    yield { row: first, version: isSettled ? version : pastVersionAt(tables, prefix, revision) };
     if (reverse) to = prefix;
     else from = pastAfter(prefix);
   }

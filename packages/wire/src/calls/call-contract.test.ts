@@ -7,6 +7,7 @@ import { http2Server } from '../http2/server.ts';
 import { systemRuntime } from '../runtime/system-runtime.ts';
 import type { CallContext, CallEnd, Connection, Route, ServerStream, StreamReceiver } from './call.ts';
 import { loopback } from './loopback.ts';
+import { MessageParts } from './message-parts.ts';
 
 /** The same tests for every transport. */
 
@@ -171,6 +172,17 @@ describe.each([
     const large = 'x'.repeat(1_500_000);
     expect(text((await call(connection, '/t.S/Echo', large)).response)).toBe(large);
   });
+
+  test.for([{ sizes: [] }, { sizes: [3, 0, 20_000, 1] }, { sizes: [3, 0, 300_000, 16_383, 16_384, 0, 1, 2_000_000, 70] }])(
+    'delivers a response in parts of $sizes bytes whole, and frees the large ones',
+    async ({ sizes }) => {
+      const parts = sizes.map((size, at) => new Uint8Array(size).fill(97 + at));
+      const whole = Buffer.concat(parts).toString();
+      const { connection } = await rig({ '/t.S/Parts': unary((_request, _call, reply) => reply.send(new MessageParts(parts))) });
+      expect(text((await call(connection, '/t.S/Parts', '')).response) === whole).toBe(true);
+      expect(parts.map(({ buffer }) => buffer.detached)).toEqual(sizes.map((size) => size >= 16_384));
+    },
+  );
 
   test('delivers the code, exact message and trailers of a failed call', async () => {
     const fail = unary((_request, context, reply) => {

@@ -1,8 +1,10 @@
 /**
  * The contract between the SDK and the server's handlers on one side, and whatever carries their calls on the other. A
  * client transport implements {@link Transport}, and a server transport hosts {@link Routes}: over gRPC or within the
- * process. Only bytes cross it, never objects. This module imports nothing and knows no service.
+ * process. Only bytes cross it, never objects. This module knows no service.
  */
+
+import type { Encoded } from './message-parts.ts';
 
 /** Request metadata as sent: lower-case ASCII names, ASCII values. */
 export type Metadata = Readonly<Record<string, string>>;
@@ -124,6 +126,8 @@ export interface CallContext {
     | undefined;
   /** Common name of the client's verified certificate, if the server lets clients log in by it. Never empty. */
   readonly certificateName?: string | undefined;
+  /** True if a response in parts is sent as it is. Otherwise it is joined first, without a pause. */
+  readonly sendsParts?: boolean;
   /** Returns a request header by its lower-case name. */
   metadata(name: string): string | undefined;
   /** Time on `runtime.monotonic()` at which the client stops waiting. `Infinity` if it has no deadline. */
@@ -140,7 +144,7 @@ export interface CallContext {
 
 /** Ends a unary call. Only the first use counts. */
 export interface UnaryReply {
-  send(response: Uint8Array): void;
+  send(response: Encoded): void;
   fail(code: number, message: string): void;
 }
 
@@ -156,7 +160,7 @@ export interface ServerStream extends CallContext {
    * Sends one message. Ignored once the stream has ended or was cancelled.
    * @returns false if the buffer is full. Wait for `onDrain` before the next write.
    */
-  write(bytes: Uint8Array): boolean;
+  write(message: Encoded): boolean;
   onDrain(listener: () => void): void;
   /** Bytes accepted by `write` that the client has not received yet, as far as the transport knows. */
   readonly bufferedBytes: number;

@@ -1,6 +1,7 @@
 import { isError } from '../runtime/realms.ts';
 import { StatusCode } from '../status.ts';
 import type { Routes, ServerStream, UnaryRoute } from './call.ts';
+import type { Encoded } from './message-parts.ts';
 
 /**
  * Passes a new call to its handler, in the same way for every host of {@link Routes}. A unary handler is called with the
@@ -25,7 +26,7 @@ function handleUnary(handle: UnaryRoute, stream: ServerStream): void {
     arrived = true;
     stream.pause();
     const reply = {
-      send(response: Uint8Array): void {
+      send(response: Encoded): void {
         if (replied) return;
         replied = true;
         stream.write(response);

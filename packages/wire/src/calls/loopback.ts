@@ -14,6 +14,7 @@ import type {
   Transport,
 } from './call.ts';
 import { dispatch } from './dispatch.ts';
+import { type Encoded, joined } from './message-parts.ts';
 
 /**
  * A network within the process: connections and servers that exchange encoded bytes without sockets. The bytes are copied
@@ -544,8 +545,8 @@ class ServerSide implements ServerStream {
     this.#halfCloseListener = listener;
   }
 
-  write(bytes: Uint8Array): boolean {
-    return !this.#ended && !this.#cancelled && this.#call.down.write(bytes);
+  write(message: Encoded): boolean {
+    return !this.#ended && !this.#cancelled && this.#call.down.write(joined(message));
   }
 
   onDrain(listener: () => void): void {

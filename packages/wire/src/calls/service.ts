@@ -1,6 +1,7 @@
-import { isBytes, isError, isPromise } from '../runtime/realms.ts';
+import { isError, isPromise } from '../runtime/realms.ts';
 import { StatusCode } from '../status.ts';
 import type { CallContext, Route } from './call.ts';
+import { type Encoded, isEncoded } from './message-parts.ts';
 
 /** Encodes and decodes a message type, as the message types of `@conclave/protocol` do. `decode` throws on malformed bytes. */
 export interface MessageCodec<T> {
@@ -25,7 +26,7 @@ export class StatusError extends Error {
 }
 
 /** Handles a typed unary call. Returns the response or a promise of it, as a message or already encoded. */
-export type UnaryHandler<I, O> = (request: I, call: CallContext) => O | Uint8Array | Promise<O | Uint8Array>;
+export type UnaryHandler<I, O> = (request: I, call: CallContext) => O | Encoded | Promise<O | Encoded>;
 
 /**
  * Makes a route of a typed unary handler. A request that cannot be decoded fails with INTERNAL (13), as in gRPC, unless the
@@ -44,9 +45,9 @@ export function unaryRoute<I, O extends object>(
         for (const [name, value] of Object.entries(status.trailers)) call.setTrailer(name, value);
         reply.fail(status.code, status.message);
       };
-      const send = (response: O | Uint8Array): void => {
+      const send = (response: O | Encoded): void => {
         try {
-          reply.send(isBytes(response) ? response : output.encode(response));
+          reply.send(isEncoded(response) ? response : output.encode(response));
         } catch (error) {
           fail(error);
         }

@@ -6,6 +6,7 @@ import type { CallMemory } from '../calls/call-memory.ts';
 import { dispatch, failureText } from '../calls/dispatch.ts';
 import { type GrpcServer, type GrpcServerOptions, healthCheckPath } from '../calls/grpc.ts';
 import type { HttpHandler } from '../calls/http-exchange.ts';
+import { type Encoded, joined } from '../calls/message-parts.ts';
 import { patientTimer } from '../runtime/patient-timer.ts';
 import type { Runtime, Timer } from '../runtime/runtime.ts';
 import { StatusCode } from '../status.ts';
@@ -507,6 +508,10 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
     return this.#request.path;
   }
 
+  get sendsParts(): boolean {
+    return true;
+  }
+
   get peer(): string {
     return this.#connection.peer;
   }
@@ -593,7 +598,7 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
 
   // ---- the reply of a unary call ----
 
-  send(response: Uint8Array): void {
+  send(response: Encoded): void {
     this.write(response);
     this.end(0, '');
   }
@@ -604,12 +609,14 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
 
   // ---- output ----
 
-  write(bytes: Uint8Array): boolean {
+  write(message: Encoded): boolean {
     if (this.#isEnded || this.#isCancelled) return false;
     if (!this.#hasHeaders) {
       this.#hasHeaders = true;
       this.#connection.writeHeaders(this.id, this.#connection.encoder.encode(this.#isCompressed ? gzipFields : responseFields), false);
     }
+    if (message.length > gzipBytesMax && 'parts' in message) return this.sendParts(message);
+    const bytes = joined(message);
     if (!this.#isCompressed || bytes.length > gzipBytesMax) return this.sendMessage(bytes);
     return this.sendMessage(gzipSync(bytes, { level: constants.Z_BEST_SPEED }), false, 1);
   }

@@ -1,5 +1,6 @@
 import { type CallMemory, countedBytes, type MemoryHolder } from '../calls/call-memory.ts';
 import { MessageAssembler, prefixLength } from '../calls/message-assembler.ts';
+import { freePart, isLarge, type MessageParts } from '../calls/message-parts.ts';
 import { StatusCode } from '../status.ts';
 import type { Http2Connection, Multiplexed } from './connection.ts';
 import { ErrorCode, Flag, FrameType, frameBytesMax, frameHeaderLength, writeFrameHeader, writeUint32 } from './frames.ts';
@@ -26,6 +27,8 @@ interface Unread {
 interface Piece {
   readonly bytes: Buffer;
   end: number;
+  /** Set if the stream frees the bytes once it has sent them. */
+  readonly isOwned: boolean;
 }
 
 /** The status of a call that violated a rule of gRPC. */
@@ -333,6 +336,18 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     return this.#enqueue(message, gone, flag);
   }
 
+  /** Like {@link sendMessage}, for a message in parts. */
+  protected sendParts({ parts, length }: MessageParts): boolean {
+    const prefix = Buffer.alloc(prefixLength);
+    writeUint32(prefix, 1, length);
+    this.#queue ??= [];
+    for (const part of [prefix, ...parts]) {
+      if (isLarge(part)) this.#queue.push({ bytes: viewOf(part), end: part.length, isOwned: true });
+      else this.#copyTo(this.#queue, part);
+    }
+    return this.#queued(prefixLength + length);
+  }
+
   /** Sends bytes without the prefix of a message. Returns false if the queue is long. */
   protected sendBytes(bytes: Uint8Array): boolean {
     return this.#enqueue(bytes, prefixLength, 0);
@@ -412,20 +427,31 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     this.#queue ??= [];
     const rest = message.subarray(Math.max(0, gone - prefixLength));
     const prefix = gone === 0 ? prefixLength : 0;
-    const isLarge = rest.length >= largeBytes;
-    const copied = prefix + (isLarge ? 0 : rest.length);
+    const isKept = rest.length >= largeBytes;
+    const copied = prefix + (isKept ? 0 : rest.length);
     if (copied > 0) {
       const piece = this.#pieceFor(this.#queue, copied);
       if (prefix > 0) {
         piece.bytes[piece.end] = flag;
         writeUint32(piece.bytes, piece.end + 1, message.length);
       }
-      if (!isLarge) piece.bytes.set(rest, piece.end + prefix);
+      if (!isKept) piece.bytes.set(rest, piece.end + prefix);
       piece.end += copied;
     }
-    if (isLarge) this.#queue.push({ bytes: viewOf(rest), end: rest.length });
-    this.#queuedBytes += prefix + rest.length;
-    if (this.#connection !== undefined) this.#connection.queuedBytes += prefix + rest.length;
+    if (isKept) this.#queue.push({ bytes: viewOf(rest), end: rest.length, isOwned: false });
+    return this.#queued(prefix + rest.length);
+  }
+
+  #copyTo(queue: Piece[], bytes: Uint8Array): void {
+    const piece = this.#pieceFor(queue, bytes.length);
+    piece.bytes.set(bytes, piece.end);
+    piece.end += bytes.length;
+  }
+
+  /** Counts bytes that were added to the queue. Returns false if it is long. */
+  #queued(bytes: number): boolean {
+    this.#queuedBytes += bytes;
+    if (this.#connection !== undefined) this.#connection.queuedBytes += bytes;
     this.#countQueued();
     this.#connection?.wait(this);
     this.#wantsDrain ||= this.#queuedBytes >= highWaterMark;
@@ -440,7 +466,7 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     const last = queue.at(-1);
     if (last !== undefined && last.bytes.length - last.end >= length) return last;
     const capacity = Math.max(length, Math.min(frameBytesMax, 2 * this.#queuedBytes));
-    const piece = { bytes: Buffer.allocUnsafe(capacity), end: 0 };
+    const piece = { bytes: Buffer.allocUnsafe(capacity), end: 0, isOwned: false };
     queue.push(piece);
     return piece;
   }
@@ -464,6 +490,7 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     if (this.#bytesGone < piece.end) return;
     this.#bytesGone = 0;
     queue.shift();
+    if (piece.isOwned) freePart(piece.bytes);
     if (queue.length === 0) this.#queue = undefined;
     this.#countQueued();
   }

@@ -42,7 +42,7 @@ export interface Backend {
    *
    * @param keys - keys of `keyBytes` each, one after the other
    */
-  getMany?(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined;
+  getMany?(table: Table, keys: Uint8Array, keyBytes: number): Promise<PackedValues> | undefined;
   /**
    * Reads some rows from `start` on from the disk, and throws if they are damaged. Returns the key to continue from, or undefined at
    * the end of the table.
@@ -78,6 +78,14 @@ export interface ScanOptions {
    * Returns keys only: values may be empty, and the disk is not read. Default: false.
    */
   readonly keysOnly?: boolean;
+  /** Lets the scan overwrite the bytes of a row with those of the next, which is faster. Default: false. */
+  readonly reusesBytes?: boolean;
+}
+
+/** Values that lie one after the other, with the end of each. An empty one was left out. The buffer belongs to the receiver. */
+export interface PackedValues {
+  readonly bytes: ArrayBuffer;
+  readonly ends: Int32Array;
 }
 
 export interface RowCount {

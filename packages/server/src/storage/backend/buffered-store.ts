@@ -125,8 +125,8 @@ export class BufferedStore implements Store {
     if (newer.length === 0) return this.#storedRows(this.#backend, table, start, end, options);
     const layers = newer.map((rows) => (options.reverse ? rows.descending(start, end) : rows.ascending(start, end)));
     // The limit does not apply to the backend, as any number of its rows may be deleted or replaced in newer layers.
-    const { reverse = false, keysOnly = false } = options;
-    return merge([...layers, this.#storedRows(this.#backend, table, start, end, { reverse, keysOnly })], options, withDeleted);
+    const { reverse = false, keysOnly = false, reusesBytes = false } = options;
+    return merge([...layers, this.#storedRows(this.#backend, table, start, end, { reverse, keysOnly, reusesBytes })], options, withDeleted);
   }
 
   countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
@@ -321,17 +321,18 @@ export class BufferedStore implements Store {
     }
   }
 
-  *#storedRows(
+  /** Passes on a scan of the backend. A generator would add a tenth to the time of a row. */
+  #storedRows(
     from: Pick<Backend, 'scan'>,
     table: Table,
     start: Uint8Array,
     end: Uint8Array | undefined,
     options: ScanOptions = {},
-  ): Generator<Row, undefined> {
+  ): IterableIterator<Row> {
     try {
-      yield* from.scan(table, start, end, options);
+      return new GuardedRows(from.scan(table, start, end, options)[Symbol.iterator](), (error) => this.#readFailed(error));
     } catch (error) {
-      this.#readFailed(error);
+      return this.#readFailed(error);
     }
   }
 
@@ -465,6 +466,33 @@ export class BufferedStore implements Store {
     } catch {
       // `fatal` always throws. This runs in the callback of a promise, so there is no caller to stop.
     }
+  }
+}
+
+/** Rows of a scan whose errors go to `failed`. */
+class GuardedRows implements IterableIterator<Row> {
+  readonly #rows: Iterator<Row>;
+  readonly #failed: (error: unknown) => never;
+
+  constructor(rows: Iterator<Row>, failed: (error: unknown) => never) {
+    this.#rows = rows;
+    this.#failed = failed;
+  }
+
+  [Symbol.iterator](): this {
+    return this;
+  }
+
+  next(): IteratorResult<Row> {
+    try {
+      return this.#rows.next();
+    } catch (error) {
+      return this.#failed(error);
+    }
+  }
+
+  return(): IteratorResult<Row> {
+    return this.#rows.return?.() ?? { done: true, value: undefined };
   }
 }
 

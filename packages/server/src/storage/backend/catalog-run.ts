@@ -1,4 +1,5 @@
 import { readInt32, sharedBytes } from './bytes.ts';
+import { ReusedBytes } from './reused-bytes.ts';
 import { allocate } from './slab.ts';
 
 /** A short value itself, or the CRC-32 of a longer one as a signed number. */
@@ -7,6 +8,12 @@ export type Content = Uint8Array | number;
 export interface CatalogRow {
   readonly key: Uint8Array;
   readonly content: Content;
+}
+
+/** Memory into which a scan copies one row after the other. */
+export class RowMemory {
+  readonly keys: ReusedBytes = new ReusedBytes();
+  readonly values: ReusedBytes = new ReusedBytes();
 }
 
 /**
@@ -52,22 +59,18 @@ export class CatalogRun {
     return place.rank;
   }
 
-  /** Returns at most `limit` rows from `start` on. */
-  rows(start: Uint8Array, limit: number): CatalogRow[] {
-    const data = this.#data;
+  /** Returns the first `count` rows from `start` on. They must exist. */
+  rows(start: Uint8Array, count: number): CatalogRow[] {
+    const reader = this.reader(start, undefined);
     const rows: CatalogRow[] = [];
-    this.seek(start);
-    let previous = start;
-    for (let { at } = place; at < this.usedBytes && rows.length < limit; at = row.end) {
-      decode(data, at);
-      const { shared, keyAt, contentAt } = row;
-      const key = allocate(shared + contentAt - keyAt);
-      copyBytes(previous, 0, shared, key, 0);
-      copyBytes(data, keyAt, contentAt, key, shared);
-      rows.push({ key, content: this.found() });
-      previous = key;
-    }
+    while (rows.length < count) rows.push({ key: reader.next(), content: reader.content });
     return rows;
+  }
+
+  /** Returns a reader of the rows from `start` on. The run must not change while it is used. */
+  reader(start: Uint8Array, memory: RowMemory | undefined): RunReader {
+    this.seek(start);
+    return new RunReader(this.#data, start, memory);
   }
 
   /** Adds a row behind the last one, whose key is `previous`. */
@@ -126,8 +129,7 @@ export class CatalogRun {
 
   /** Returns the content of the row that was found. */
   found(): Content {
-    const data = this.#data;
-    return row.kind === checksumKind ? readInt32(data, row.contentAt) : data.subarray(row.contentAt, row.end);
+    return contentIn(this.#data);
   }
 
   /** Adds the key that was not found. */
@@ -184,6 +186,43 @@ export class CatalogRun {
   }
 }
 
+/** Reads the rows of a run in order, from the row that was found last. */
+export class RunReader {
+  /** Content of the row that was read last. */
+  content: Content = 0;
+  readonly #data: Uint8Array;
+  readonly #memory: RowMemory | undefined;
+  #at = place.at;
+  #key: Uint8Array;
+
+  constructor(data: Uint8Array, sought: Uint8Array, memory: RowMemory | undefined) {
+    this.#data = data;
+    this.#key = sought;
+    this.#memory = memory;
+  }
+
+  /** Reads the next row, which must exist, and returns its key. */
+  next(): Uint8Array {
+    const data = this.#data;
+    const memory = this.#memory;
+    decode(data, this.#at);
+    const { kind, shared, keyAt, contentAt, end } = row;
+    const length = shared + contentAt - keyAt;
+    const key = memory === undefined ? allocate(length) : memory.keys.take(length);
+    if (key !== this.#key) copyBytes(this.#key, 0, shared, key, 0);
+    copyBytes(data, keyAt, contentAt, key, shared);
+    if (memory === undefined || kind === checksumKind) {
+      this.content = contentIn(data);
+    } else {
+      this.content = memory.values.take(kind);
+      copyBytes(data, contentAt, end, this.content, 0);
+    }
+    this.#at = end;
+    this.#key = key;
+    return key;
+  }
+}
+
 /** Stands in place of the length of a value. */
 const checksumKind = 0xff;
 const wideMark = 0xff;
@@ -202,6 +241,11 @@ function decode(data: Uint8Array, at: number): void {
   row.keyAt = at + (isWide ? 10 : 3);
   row.contentAt = row.keyAt + (isWide ? readInt32(data, at + 6) : data[at + 2]!);
   row.end = row.contentAt + (kind === checksumKind ? 4 : kind);
+}
+
+/** Returns the content of the row that was decoded last. */
+function contentIn(data: Uint8Array): Content {
+  return row.kind === checksumKind ? readInt32(data, row.contentAt) : data.subarray(row.contentAt, row.end);
 }
 
 /**

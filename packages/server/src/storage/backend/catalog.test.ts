@@ -1,5 +1,6 @@
 import { Random } from '@conclave/testing';
 import { expect, test } from 'vitest';
+import type { ScanOptions } from './backend.ts';
 import { bytesOfText, textOf } from './bytes.ts';
 import { Catalog, contentOf } from './catalog.ts';
 import type { Content } from './catalog-run.ts';
@@ -21,9 +22,12 @@ function expectSame(catalog: Catalog, model: Model, newKey: () => string): void 
     const end = high === undefined ? undefined : bytesOfText(high);
     const within = keys.filter((key) => key >= low && (high === undefined || key < high));
     const expected = within.map((key) => key + shown(model.get(key)));
-    const scanned = (reverse: boolean) => [...catalog.scan(start, end, reverse)].flat().map((row) => textOf(row.key) + shown(row.content));
-    expect(scanned(false).join()).toBe(expected.join());
-    expect(scanned(true).join()).toBe(expected.reverse().join());
+    const scanned = (options: ScanOptions) => [...catalog.scan(start, end, options, (key, content) => textOf(key) + shown(content))].join();
+    expect(scanned({})).toBe(expected.join());
+    expect(scanned({ reusesBytes: true })).toBe(expected.join());
+    expect(scanned({ limit: 40 })).toBe(expected.slice(0, 40).join());
+    expect(scanned({ reverse: true, reusesBytes: true })).toBe(expected.toReversed().join());
+    expect(scanned({ reverse: true, limit: 40 })).toBe(expected.toReversed().slice(0, 40).join());
     const { count, next } = catalog.count(start, end, 100);
     expect(count).toBe(Math.min(100, within.length));
     expect(next && textOf(next)).toBe(within[100]);

@@ -1,7 +1,7 @@
-import type { RowCount } from './backend.ts';
-import { checksumOf, hashOfBytes, mixed, successor } from './bytes.ts';
+import type { RowCount, ScanOptions } from './backend.ts';
+import { checksumOf, hashOfBytes, mixed } from './bytes.ts';
 import { CatalogBranch } from './catalog-branch.ts';
-import { type CatalogRow, CatalogRun, type Content } from './catalog-run.ts';
+import { type CatalogRow, CatalogRun, type Content, RowMemory } from './catalog-run.ts';
 
 /** Length up to which a value is kept in memory. It covers the rows of `head` and `past`. The stored sums depend on it. */
 export const shortValueBytesMax = 24;
@@ -45,15 +45,27 @@ export class Catalog {
     return group.children[group.find(key)]!.get(key);
   }
 
-  /** Returns the rows with `start <= key < end`, some at a time. */
-  *scan(start: Uint8Array, end: Uint8Array | undefined, reverse = false): Generator<CatalogRow[], undefined> {
-    let isFirst = !reverse;
+  /** Returns the rows with `start <= key < end`, each as `rowOf` makes it. */
+  *scan<T>(
+    start: Uint8Array,
+    end: Uint8Array | undefined,
+    { reverse = false, limit = Number.POSITIVE_INFINITY, reusesBytes = false }: ScanOptions,
+    rowOf: (key: Uint8Array, content: Content) => T,
+  ): Generator<T, undefined> {
+    const memory = reusesBytes ? new RowMemory() : undefined;
+    let left = limit;
+    if (left <= 0) return;
     for (const { run, from, count } of this.#parts(start, end, reverse)) {
-      // Many scans end after a row or two.
-      const rows = run.rows(from, isFirst ? Math.min(count, 4) : count);
-      isFirst = false;
-      yield reverse ? rows.reverse() : rows;
-      if (rows.length < count) yield run.rows(successor(rows.at(-1)!.key), count - rows.length);
+      const taken = Math.min(count, left);
+      if (reverse) {
+        const rows = run.rows(from, count);
+        for (let at = count - 1; at >= count - taken; at--) yield rowOf(rows[at]!.key, rows[at]!.content);
+      } else {
+        const reader = run.reader(from, memory);
+        for (let at = 0; at < taken; at++) yield rowOf(reader.next(), reader.content);
+      }
+      left -= taken;
+      if (left === 0) return;
     }
   }
 

@@ -55,31 +55,24 @@ export class LmdbCommit {
     return typeof content === 'number' ? this.#read(table, key, content) : content;
   }
 
-  *scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions = {}): Generator<Row, undefined> {
-    let left = options.limit ?? Number.POSITIVE_INFINITY;
-    if (left <= 0) return;
-    for (const rows of this.inventory.catalogs[table].scan(start, end, options.reverse)) {
-      for (const { key, content } of rows) {
-        if (typeof content !== 'number') yield { key, value: content };
-        else yield { key, value: options.keysOnly ? noBytes : this.#read(table, key, content) };
-        if (--left === 0) return;
-      }
-    }
+  scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions = {}): Iterable<Row> {
+    return this.inventory.catalogs[table].scan(start, end, options, (key, content) => {
+      if (typeof content !== 'number') return { key, value: content };
+      return { key, value: options.keysOnly ? noBytes : this.#read(table, key, content) };
+    });
   }
 
   /** Compares some rows of the file with the inventory. Returns the key to continue from, or undefined at the end of the table. */
   scrub(table: Table, start: Uint8Array): Uint8Array | undefined {
     let count = 0;
     let bytes = 0;
-    for (const rows of this.inventory.catalogs[table].scan(start, undefined)) {
-      for (const { key, content } of rows) {
-        if (count >= scrubRows || bytes >= scrubBytes) {
-          this.#checkCount(table, { start, end: key }, count);
-          return key;
-        }
-        bytes += key.length + this.#read(table, key, content).length;
-        count++;
+    for (const { key, content } of this.inventory.catalogs[table].scan(start, undefined, {}, (key, content) => ({ key, content }))) {
+      if (count >= scrubRows || bytes >= scrubBytes) {
+        this.#checkCount(table, { start, end: key }, count);
+        return key;
       }
+      bytes += key.length + this.#read(table, key, content).length;
+      count++;
     }
     this.#checkCount(table, { start }, count);
     return undefined;

@@ -1,4 +1,5 @@
 import type { RootDatabaseOptions } from 'lmdb';
+import type { PackedValues } from './backend.ts';
 import * as format from './row-format.ts';
 import type { WriterContext } from './writer-context.ts';
 import { writerReader } from './writer-reader.ts';
@@ -34,8 +35,8 @@ export type WriterReply =
   | { readonly kind: 'committed' }
   /** Refuses a commit, because the file's header is damaged. */
   | { readonly kind: 'damaged' }
-  /** Answers a read with the values one after the other, and the end of each. A value that it has left out is empty. */
-  | { readonly kind: 'values'; readonly bytes: ArrayBuffer; readonly ends: Int32Array }
+  /** Answers a read. */
+  | ({ readonly kind: 'values' } & PackedValues)
   | { readonly kind: 'failed'; readonly error: string; readonly code?: string }
   /** Reports that there is less space than there should be, or, with undefined, enough again. A commit may be waiting for it. */
   | { readonly kind: 'room'; readonly shortage: Shortage | undefined };

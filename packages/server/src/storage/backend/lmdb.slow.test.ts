@@ -70,13 +70,13 @@ test('reads many values on the thread of the writer, and leaves out those that a
   expect(read(0)).toBeUndefined();
   await committed;
   const values = await read(1, 2, 3, 4, 4, 0);
-  expect(values?.map((value) => value?.length)).toEqual([100, undefined, undefined, 300_000, undefined, undefined]);
-  expect(values?.[0]).toEqual(new Uint8Array(100).fill(1));
+  expect(values?.ends).toEqual(Int32Array.of(100, 100, 100, 300_100, 300_100, 300_100));
+  expect(values?.bytes.slice(0, 100)).toEqual(new Uint8Array(100).fill(1).buffer);
   // Answered reads leave the backlog.
-  for (let round = 0; round < 20; round++) expect(await read(0, 1)).toEqual([new Uint8Array(100), new Uint8Array(100).fill(1)]);
+  for (let round = 0; round < 20; round++) expect((await read(0, 1))?.bytes).toEqual(new Uint8Array(200).fill(1, 100).buffer);
   const last = read(0);
   await backend.close();
-  expect(await last).toHaveLength(1);
+  expect((await last)?.ends).toHaveLength(1);
 });
 
 /** Expects `act` to throw a StateCorruptionError. */

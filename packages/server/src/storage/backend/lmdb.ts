@@ -4,7 +4,17 @@ import { Worker } from 'node:worker_threads';
 import { describeError, type Runtime, type Timer } from '@conclave/wire';
 import type { RootDatabase, RootDatabaseOptions } from 'lmdb';
 import { isFullDisk, roomRetryMs, type ShortageListener } from '../disk-room.ts';
-import { type Backend, type BackendView, type Changes, type Row, type RowCount, type ScanOptions, type Table, tables } from './backend.ts';
+import {
+  type Backend,
+  type BackendView,
+  type Changes,
+  type PackedValues,
+  type Row,
+  type RowCount,
+  type ScanOptions,
+  type Table,
+  tables,
+} from './backend.ts';
 import { ChunkPacker } from './chunk-packer.ts';
 import { Inventory } from './inventory.ts';
 import { LmdbCommit, type LmdbStore, type LmdbTables, readingLmdb } from './lmdb-commit.ts';
@@ -60,7 +70,7 @@ export class LmdbBackend implements Backend {
   #writerExit: Promise<unknown> = Promise.resolve();
   #pending: PendingCommit | undefined;
   /** Reads that the writer has yet to answer, oldest first. */
-  readonly #reads: ((values: readonly (Uint8Array | undefined)[]) => void)[] = [];
+  readonly #reads: ((values: PackedValues) => void)[] = [];
   /** Number of those that it has yet to look up. It is shared, because answers wait while this thread is busy. */
   readonly #backlog = new Int32Array(new SharedArrayBuffer(4));
   /** Resolves when no commit is in progress. */
@@ -122,7 +132,7 @@ export class LmdbBackend implements Backend {
   }
 
   /** Uses the writer, but not during a commit, in which it may wait for the disk. */
-  getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined {
+  getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<PackedValues> | undefined {
     const writer = this.#writer;
     const isBusy = this.#pending !== undefined || Atomics.load(this.#backlog, 0) >= backlogMax;
     if (writer === undefined || isBusy || this.#failure !== undefined || this.#isClosed) return undefined;
@@ -302,20 +312,17 @@ export class LmdbBackend implements Backend {
   #lostWriter(error: Error): void {
     this.#settle(error);
     this.#failure ??= error;
-    for (const resolve of this.#reads.splice(0)) resolve([]);
+    for (const resolve of this.#reads.splice(0)) resolve({ bytes: new ArrayBuffer(0), ends: new Int32Array(0) });
   }
 
-  #onValues(bytes: ArrayBuffer, ends: Int32Array): void {
-    const values: (Uint8Array | undefined)[] = [];
-    for (let row = 0, start = 0; row < ends.length; start = ends[row++]!)
-      values.push(ends[row] === start ? undefined : new Uint8Array(bytes, start, ends[row]! - start));
+  #onValues(values: PackedValues): void {
     this.#reads.shift()?.(values);
     if (this.#reads.length === 0 && this.#pending === undefined && !this.#isClosed) this.#writer?.unref();
   }
 
   #onReply(reply: WriterReply): void {
     if (reply.kind === 'values') {
-      this.#onValues(reply.bytes, reply.ends);
+      this.#onValues(reply);
       return;
     }
     if (reply.kind === 'damaged') {

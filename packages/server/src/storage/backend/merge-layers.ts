@@ -7,7 +7,7 @@ export interface LayerRow {
   readonly value: Uint8Array | undefined;
 }
 
-/** Merges layers, given newest first. Reads no more than one row ahead in each. */
+/** Merges layers, given newest first. Reads no more than one row ahead in each, and none before the row of that layer is used. */
 export function mergeLayers(layers: readonly Iterator<LayerRow>[], options: ScanOptions): Generator<Row, undefined> {
   return merge(layers, options, false) as Generator<Row, undefined>;
 }
@@ -25,13 +25,16 @@ export function* merge(layers: readonly Iterator<LayerRow>[], options: ScanOptio
       }
       if (newest === undefined) return;
       const { key, value } = newest;
-      for (let i = 0; i < heads.length; i++) {
+      const own = heads.indexOf(newest);
+      for (let i = own + 1; i < heads.length; i++) {
         const head = heads[i];
-        if (head !== undefined && (head === newest || compareBytes(head.key, key) === 0)) heads[i] = advance(layers[i]!);
+        if (head !== undefined && compareBytes(head.key, key) === 0) heads[i] = advance(layers[i]!);
       }
-      if (value === undefined && !withDeleted) continue;
-      left--;
-      yield { key, value };
+      if (value !== undefined || withDeleted) {
+        yield { key, value };
+        if (--left === 0) return;
+      }
+      heads[own] = advance(layers[own]!);
     }
   } finally {
     // Ends the iterators, because that of the backend holds a read transaction until then.

@@ -1,4 +1,4 @@
-import type { Row, RowCount, ScanOptions, Table } from './backend.ts';
+import type { PackedValues, Row, RowCount, ScanOptions, Table } from './backend.ts';
 import type { LayerRow } from './merge-layers.ts';
 
 /**
@@ -26,7 +26,7 @@ export interface Store {
   /** Like `Backend.peek`, for rows that never change: it does not see the layers in memory. */
   peek(table: Table, key: Uint8Array): Uint8Array | undefined;
   /** Like `Backend.getMany`, for the same rows. */
-  getCommitted(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined;
+  getCommitted(table: Table, keys: Uint8Array, keyBytes: number): Promise<PackedValues> | undefined;
   /** Returns the number of committed rows. */
   countCommitted(table: Table): number;
   /** Keeps key and value without copying them, so the arrays must not change afterwards. */

@@ -1,6 +1,7 @@
+import type { PackedValues } from './backend.ts';
 import type { WriterContext } from './writer-context.ts';
 
-type Read = (table: number, keys: Uint8Array, keyBytes: number) => { readonly bytes: ArrayBuffer; readonly ends: Int32Array };
+type Read = (table: number, keys: Uint8Array, keyBytes: number) => PackedValues;
 
 /** Looks up values. Leaves out those that are missing, damaged or beyond the scratch space: the main thread reads them itself. */
 export function writerReader({ crc32, format: { checksumBytes }, root, stores }: WriterContext): Read {

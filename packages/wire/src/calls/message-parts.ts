@@ -1,0 +1,60 @@
+import { isBytes } from '../runtime/realms.ts';
+
+/** Size from which on a part is sent from its own buffer. Smaller ones cost less to copy than to keep apart. */
+const largeBytesMin = 16 * 1024;
+
+/**
+ * A response in parts, which HTTP/2 sends without a copy of the whole. It can be used once: each part that {@link isLarge} must
+ * have a buffer of its own, which is freed when it has been copied. Left to the garbage collector, they would cause full collections.
+ */
+export class MessageParts {
+  readonly parts: readonly Uint8Array[];
+  readonly length: number;
+
+  constructor(parts: readonly Uint8Array[]) {
+    this.parts = parts;
+    this.length = parts.reduce((sum, part) => sum + part.length, 0);
+  }
+}
+
+export type Encoded = Uint8Array | MessageParts;
+
+export function isEncoded(message: unknown): message is Encoded {
+  return isBytes(message) || message instanceof MessageParts;
+}
+
+export function isLarge(part: Uint8Array): boolean {
+  return part.length >= largeBytesMin;
+}
+
+export function freePart(part: Uint8Array): void {
+  (part.buffer as ArrayBuffer).transfer(0);
+}
+
+/** Returns a response in one piece. */
+export function joined(message: Encoded): Uint8Array {
+  if (!('parts' in message)) return message;
+  const bytes = Buffer.allocUnsafe(message.length);
+  let at = 0;
+  for (const part of message.parts) at = movePart(part, bytes, at);
+  return bytes;
+}
+
+/** Like {@link joined}, with a step for each part. */
+export function* joining({ parts, length }: MessageParts): Generator<undefined, Uint8Array, undefined> {
+  const bytes = Buffer.allocUnsafe(length);
+  let at = 0;
+  for (const part of parts) {
+    at = movePart(part, bytes, at);
+    yield;
+  }
+  return bytes;
+}
+
+/** Returns the position after the part. */
+function movePart(part: Uint8Array, target: Uint8Array, at: number): number {
+  const end = at + part.length;
+  target.set(part, at);
+  if (isLarge(part)) freePart(part);
+  return end;
+}
