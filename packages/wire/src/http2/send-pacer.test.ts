@@ -13,6 +13,7 @@ const small = new Uint8Array(10);
 const renewalPath = '/etcdserverpb.Lease/LeaseKeepAlive';
 const routes = new Map<string, Route>([
   ['/t.S/get', { kind: 'unary', handle: (_request, _call, reply) => reply.send(large) }],
+  ['/t.S/list', { kind: 'unary', handle: (_request, _call, reply) => reply.send(new Uint8Array(20_000_000)) }],
   ['/t.S/put', { kind: 'unary', handle: (_request, _call, reply) => reply.send(small) }],
   [healthCheckPath, { kind: 'unary', handle: (_request, _call, reply) => reply.send(small) }],
   [renewalPath, { kind: 'stream', handle: (stream) => stream.onMessage((bytes) => stream.write(bytes)) }],
@@ -148,6 +149,20 @@ describe.for([
     // The window of HTTP/2 allows 20 MB in seven round trips. The first transfer also measures the link.
     expect(link.timeOf((done) => link.transfer(way, 100, done))).toBeLessThanOrEqual(firstFarMs);
     expect(link.timeOf((done) => link.transfer(way, 100, done))).toBeLessThanOrEqual(700);
+  });
+});
+
+describe('one response of 20 MB', () => {
+  test('needs few round trips from our server', async () => {
+    using link = await linked({ bytesPerMs: 1_000_000, delayMs: 45 });
+    // The window of a stream alone would need 80.
+    expect(link.timeOf((done) => link.transfer('list', 1, done))).toBeLessThan(1_500);
+  });
+
+  test.for([false, true])('lets renewals overtake on a slow link (foreign server: %s)', async (isForeign) => {
+    using link = await linked({ bytesPerMs: 1_000, delayMs: 5, isForeign });
+    link.transfer('list', 1);
+    for (let count = 0; count < 10; count++) expect(link.echo(small)).toBeLessThan(600);
   });
 });
 

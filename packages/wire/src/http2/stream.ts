@@ -13,6 +13,8 @@ const largeBytes = 256 * 1024;
 const tinyBytes = 128;
 /** Frames that a stream sends before others get their turn. */
 const framesInTurn = 4;
+/** Largest window for the rest of a response, beyond that of its stream. */
+const extraWindowMax = 4 * 1024 * 1024;
 /** Limit for the incomplete and unread requests of one connection. The call that exceeds it is refused. */
 const keptBytesMax = 256 * 1024 * 1024;
 
@@ -314,10 +316,16 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     }
     const connection = this.#connection;
     if (this.#isPaused || connection === undefined || (this.#isRequest && this.#isDiscarding)) return;
-    const { streamWindow } = connection;
-    if (this.#receiveWindow > streamWindow / 2) return;
-    connection.allowMore(this.id, streamWindow - this.#receiveWindow);
-    this.#receiveWindow = streamWindow;
+    const window = connection.streamWindow + this.#extraWindow(connection);
+    if (this.#receiveWindow > window / 2) return;
+    connection.allowMore(this.id, window - this.#receiveWindow);
+    this.#receiveWindow = window;
+  }
+
+  /** Returns room for the rest of a large response. Only a server that paces its data gets it: another would delay renewals with it. */
+  #extraWindow({ acknowledgesEach }: Http2Connection<unknown, Multiplexed>): number {
+    if (this.#isRequest || !acknowledgesEach || this.#assembler?.isPartial !== true) return 0;
+    return Math.min(this.#assembler.missingBytes, extraWindowMax);
   }
 
   // ---- output ----
