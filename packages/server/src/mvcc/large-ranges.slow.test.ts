@@ -212,12 +212,25 @@ describe('a large range', () => {
     await fc.assert(property, { numRuns: repetitions(100, 2_000), seed: 1 });
   });
 
-  it('has the other thread look up the values of a part, and none beyond it', async () => {
+  it('has the other thread look up the values of a part and of the next, and none beyond', async () => {
     const { backend, mvcc, write, commit } = open();
     write(0, 5_000, 'value');
     await commit();
     await mvcc.rangeParts(rangeOf({}), patient).next(1_500);
-    expect(backend.fetches).toEqual([1_024, 476]);
+    expect(backend.fetches).toEqual([1_024, 1_024, 952]);
+  });
+
+  it('drops the values of the next part if its reader stalls, and still returns them', async () => {
+    const { backend, mvcc, write, commit } = open();
+    write(0, 3_000, 'value');
+    await commit();
+    const parts = mvcc.rangeParts(rangeOf({}), patient);
+    await parts.next(1_500);
+    await new Promise(setImmediate);
+    parts.suspend();
+    const { pieces } = await parts.next(1_500);
+    expect(RangeResponse.decode(Buffer.concat(pieces)).kvs).toHaveLength(1_500);
+    expect(backend.ownReads).toBe(1_500);
   });
 
   it('needs hardly a value for its keys alone', async () => {

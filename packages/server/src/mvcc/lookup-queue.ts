@@ -78,6 +78,11 @@ export class LookupQueue {
     return kv;
   }
 
+  /** Gives up the KeyValues that have arrived, so that {@link shift} looks them up itself. */
+  dropFetched(): void {
+    for (const batch of this.#batches) batch.fetched = undefined;
+  }
+
   /** Frees the bytes of KeyValues that were shifted. The caller must have copied them all. */
   free(): void {
     for (const bytes of this.#spent.splice(0)) bytes.transfer(0);

@@ -39,7 +39,7 @@ export class RangeParts {
     this.#unpin ??= this.#revisions.pin(this.#revisions.resolve(this.revision));
     const pieces: Uint8Array[] = [];
     for (let room = maxKvs, bytes = 0; ;) {
-      const isDone = this.#read.step(this.#slicer, room);
+      const isDone = this.#read.step(this.#slicer, room, maxKvs);
       const kvs = this.#read.part();
       const piece = encodeKvs(kvs);
       this.#read.keep();
@@ -61,6 +61,7 @@ export class RangeParts {
    * compaction may remove rows that it needs.
    */
   suspend(): void {
+    this.#read.suspend();
     this.#unpin?.();
     this.#unpin = undefined;
   }

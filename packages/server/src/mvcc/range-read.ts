@@ -138,16 +138,18 @@ export class RangeRead {
 
   /**
    * Continues reading. Returns true at the end of the range, and false when the slice is spent or `room` KeyValues are collected.
+   *
+   * @param ahead - number of keys beyond `room` whose values may be fetched already
    */
-  step(slicer?: Pick<Slicer, 'isSpent'>, room?: number): boolean {
+  step(slicer?: Pick<Slicer, 'isSpent'>, room?: number, ahead = 0): boolean {
     try {
-      return this.#step(slicer, room);
+      return this.#step(slicer, room, ahead);
     } catch (error) {
       return this.#index.readFailed(error);
     }
   }
 
-  #step(slicer: Pick<Slicer, 'isSpent'> | undefined, room: number | undefined): boolean {
+  #step(slicer: Pick<Slicer, 'isSpent'> | undefined, room: number | undefined, ahead: number): boolean {
     this.#revisions.checkEpoch(this.#epoch);
     if (this.#range === undefined) return this.#readKey();
     if (this.#range.isEmpty()) return true;
@@ -157,7 +159,7 @@ export class RangeRead {
     );
     if (!this.#hasBegun) this.#begin(pause);
     if (this.#sorted === undefined) {
-      const isAtEnd = this.#scanAndCollect(pause, room ?? Number.POSITIVE_INFINITY);
+      const isAtEnd = this.#scanAndCollect(pause, (room ?? Number.POSITIVE_INFINITY) + ahead);
       if (this.#endsEarly) return true;
       if (!isAtEnd) return false;
       const wasScanned = this.#matched === undefined && this.#total === undefined;
@@ -198,7 +200,6 @@ export class RangeRead {
     const lookups = this.#lookups;
     while (!this.#isScanned || lookups.size > 0) {
       if (pause.isOver) return false;
-      // A reader that takes parts may stall between them, so nothing is selected beyond the current one.
       const free = room - this.#kvs.length - lookups.size;
       // Keys beyond the limit are counted before the values are read, while the store is likely to be at the same revision.
       if (!this.#isScanned && free > 0 && (this.#wanted <= 0 || !lookups.isFull)) {
@@ -250,6 +251,11 @@ export class RangeRead {
       at += kv.length;
     }
     this.#lookups.free();
+  }
+
+  /** Drops the values that were fetched ahead. They are looked up again if the read continues. */
+  suspend(): void {
+    this.#lookups.dropFetched();
   }
 
   /** Returns the collected KeyValues and removes them from the read. */
