@@ -188,11 +188,27 @@ test.each<[RegExp, ServerOptions]>([
   await expect(startServer({ ...served, ...options })).rejects.toThrow(message);
 });
 
+test.each<[RegExp, ServerOptions]>([
+  [
+    /^--auto-tls would admit every client in spite of --client-cert-auth: give --cert-file/,
+    { listen, autoTls: true, clientCertAuth: true },
+  ],
+  [/^--auto-tls .* in spite of --trusted-ca-file:/, { listen, autoTls: true, trustedCaFile: caFile }],
+  [/^--auto-tls .* in spite of --client-cert-allowed-cn:/, { listen, autoTls: true, clientCertAllowedCn: ['a'] }],
+  [
+    /^--peer-auto-tls would admit every peer .*: give --peer-cert-file/,
+    { listenPeers: listen, peerAutoTls: true, peerClientCertAuth: true },
+  ],
+  [/in spite of --client-cert-allowed-hostname: add --trusted-ca-file/, { ...served, clientCertAllowedHostname: ['a'] }],
+  [/in spite of --client-crl-file: add --trusted-ca-file/, { ...served, clientCrlFile: files.write('idle.crl', authority.revoke()) }],
+  [/in spite of --peer-cert-allowed-cn: add --peer-trusted-ca-file/, { peerCertAllowedCn: ['a'] }],
+])('refuses checks of certificates that would admit everyone: %s', async (message, options) => {
+  await expect(startServer(options)).rejects.toThrow(message);
+});
+
 test.each<[string, ServerOptions]>([
   ['client URLs have no TLS', { ...served, listen: '127.0.0.1:0' }],
   ['ignoring --auto-tls', { ...served, autoTls: true }],
-  ['ignoring --client-cert-auth, --trusted-ca-file', { listen, autoTls: true, clientCertAuth: true, trustedCaFile: caFile }],
-  ['ignoring --peer-cert-allowed-cn', { peerCertAllowedCn: ['a'] }],
   ['ignoring --client-cert-file', { ...served, clientCertFile: served.certFile, clientKeyFile: served.keyFile }],
   ['certificates of all public authorities', { ...served, clientCertAuth: true }],
   ['RC4 or 3DES', { ...served, cipherSuites: ['TLS_RSA_WITH_RC4_128_SHA'] }],
@@ -204,7 +220,9 @@ test.each<[string, ServerOptions]>([
 
 test.each<[string, ServerOptions, string[]]>([
   ['an address without a scheme', { ...served, listen: '127.0.0.1:0' }, ['CONCLAVE_NOT_PROTECTED']],
-  ['autoTls with clientCertAuth', { listen, autoTls: true, clientCertAuth: true, trustedCaFile: caFile }, ['CONCLAVE_NOT_PROTECTED']],
+  ['autoTls alone', { listen, autoTls: true }, []],
+  ['autoTls beside mutual TLS', { ...served, autoTls: true, trustedCaFile: caFile }, ['CONCLAVE_SETTING_IGNORED']],
+  ['allowed names with an authority', { ...served, trustedCaFile: caFile, clientCertAllowedCn: ['a'] }, []],
   ['clientCertAuth without an authority', { ...served, clientCertAuth: true }, ['CONCLAVE_NOT_PROTECTED']],
   ['autoTls with a certificate', { ...served, autoTls: true }, ['CONCLAVE_SETTING_IGNORED']],
   ['mutual TLS', { ...served, clientCertAuth: true, trustedCaFile: caFile }, []],

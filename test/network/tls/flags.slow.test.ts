@@ -259,7 +259,6 @@ for (const line of [undefined, newest] as const) {
         'auto-tls': true,
         'peer-auto-tls': true,
         'self-signed-cert-validity': '30',
-        ...trusting(caFile),
       });
       for (const [side, ports] of [
         ['client', 'client,metrics'],

@@ -3,7 +3,7 @@ import type { Runtime } from '@conclave/wire';
 import type { MemberSettings } from '../settings.ts';
 import { Credentials } from './credentials.ts';
 import type { IssuedCertificates } from './pem.ts';
-import { demandingFlags, isSecureUrl, issuedPolicyOf, policyOf, unprotected, warnAboutGaps } from './policy.ts';
+import { demandingFlags, isSecureUrl, issuedPolicyOf, policyOf, refuseIdleFilters, unprotected, warnAboutGaps } from './policy.ts';
 
 /** The URLs at which a member listens. */
 export interface MemberUrls {
@@ -49,6 +49,7 @@ export class MemberTls {
             `To serve without TLS, leave out ${demandingFlags(side)}`,
         );
       }
+      refuseIdleFilters(policy, settings);
       warnAboutGaps(runtime.log, policy, settings);
       const plain = urls[side].filter((url) => !isSecureUrl(url));
       if (plain.length > 0 && (pair.length > 0 || issued !== undefined || isSelfSigned || requiresCertificate)) {

@@ -59,7 +59,8 @@ export function isSecureUrl(url: string): boolean {
 /**
  * Returns the policy of a side that listens at `urls`.
  *
- * @throws TypeError if a URL needs a certificate and there is none, or a certificate lacks its key
+ * @throws TypeError if a URL needs a certificate and there is none, a certificate lacks its key, or flags restrict who may connect
+ * without effect
  */
 export function policyOf(side: TlsPolicy['side'], settings: MemberSettings, urls: readonly string[]): TlsPolicy {
   const names = settingNames[side];
@@ -69,8 +70,8 @@ export function policyOf(side: TlsPolicy['side'], settings: MemberSettings, urls
   if (secure !== undefined && pair.length === 0 && !isSelfSigned) {
     throw new TypeError(`TLS key/cert (${flagsOf(names.pair)}) must be provided for ${side} url ${secure} with HTTPS scheme`);
   }
-  // As in etcd, a self-signed certificate turns every check of the other end off.
-  const fileOf = (name: Name): FlagFile | undefined => (isSelfSigned ? undefined : filesOf(settings, [name])[0]);
+  if (isSelfSigned) refuseChecksBesideAuto(side, settings);
+  const fileOf = (name: Name): FlagFile | undefined => filesOf(settings, [name])[0];
   const authorities = fileOf(names.authorities);
   return {
     side,
@@ -80,7 +81,7 @@ export function policyOf(side: TlsPolicy['side'], settings: MemberSettings, urls
     revoked: fileOf(names.revoked),
     issued: undefined,
     isSelfSigned,
-    requiresCertificate: !isSelfSigned && (settings[names.auth] || authorities !== undefined),
+    requiresCertificate: settings[names.auth] || authorities !== undefined,
     namesUser: side === 'client' && settings.clientCertAuth,
     checksAddress: side === 'peer' && !settings.peerSkipClientSanVerification,
     allowedNames: side === 'peer' ? settings.peerCertAllowedCn : settings.clientCertAllowedCn,
@@ -105,6 +106,28 @@ export function issuedPolicyOf(side: TlsPolicy['side'], settings: MemberSettings
   return side === 'peer' ? { ...policy, requiresCertificate: true, checksAddress: false } : policy;
 }
 
+/** In etcd, a self-signed certificate silently turns every check of the other end off. */
+function refuseChecksBesideAuto(side: TlsPolicy['side'], settings: MemberSettings): void {
+  const names = settingNames[side];
+  const given = [names.auth, names.authorities, ...names.filters].filter((name) => isSet(settings, name));
+  if (given.length === 0) return;
+  throw new TypeError(
+    `${flagsOf([names.auto])} would admit every ${side} in spite of ${flagsOf(given)}: give ${flagsOf(names.pair)} in its place. ` +
+      `To encrypt without checking who connects, leave out ${flagsOf(given)}`,
+  );
+}
+
+/** @throws TypeError if flags restrict the certificates of the other end, which is not asked for one */
+export function refuseIdleFilters({ side, requiresCertificate }: TlsPolicy, settings: MemberSettings): void {
+  const names = settingNames[side];
+  const given = names.filters.filter((name) => isSet(settings, name));
+  if (requiresCertificate || given.length === 0) return;
+  throw new TypeError(
+    `no ${side} would be asked for a certificate, in spite of ${flagsOf(given)}: add ${flagsOf([names.authorities])}. ` +
+      `To admit every ${side}, leave out ${flagsOf(given)}`,
+  );
+}
+
 /** Names the flags that demand a certificate from the other end. */
 export function demandingFlags(side: TlsPolicy['side']): string {
   return flagsOf([settingNames[side].auth, settingNames[side].authorities]);
@@ -118,18 +141,13 @@ export function warnAboutGaps(log: Logger, { side, issued }: TlsPolicy, settings
   if (side === 'peer' && issued !== undefined) return;
   const names = settingNames[side];
   const isGiven = (name: Name): boolean => isSet(settings, name);
-  const ignore = (ignored: readonly Name[], reason: string, code = 'CONCLAVE_SETTING_IGNORED'): void => {
-    if (ignored.some(isGiven)) log.warn({ code }, `ignoring ${flagsOf(ignored.filter(isGiven))}: ${reason}`);
+  const ignore = (ignored: readonly Name[], reason: string): void => {
+    if (ignored.some(isGiven)) log.warn({ code: 'CONCLAVE_SETTING_IGNORED' }, `ignoring ${flagsOf(ignored.filter(isGiven))}: ${reason}`);
   };
-  const hasPair = names.pair.some(isGiven);
-  if (hasPair) ignore([names.auto], 'a certificate is given');
-  if (!hasPair && isGiven(names.auto)) {
-    ignore([names.auth, names.authorities, ...names.filters], `${flagsOf([names.auto])} encrypts but admits every ${side}`, unprotected);
-  } else if (!isGiven(names.authorities)) {
+  if (names.pair.some(isGiven)) ignore([names.auto], 'a certificate is given');
+  if (isGiven(names.auth) && !isGiven(names.authorities)) {
     const without = `without ${flagsOf([names.authorities])}`;
-    if (isGiven(names.auth))
-      log.warn({ code: unprotected }, `${without}, ${flagsOf([names.auth])} admits certificates of all public authorities`);
-    else ignore(names.filters, `${without}, no ${side} is asked for a certificate`, unprotected);
+    log.warn({ code: unprotected }, `${without}, ${flagsOf([names.auth])} admits certificates of all public authorities`);
   }
   if (side === 'peer') return;
   ignore(names.diallingPair, 'the gateway calls the member directly, without a certificate');
