@@ -33,7 +33,7 @@ import { isSorted, withinBudget } from './within-budget.ts';
 
 /** Size above which a denied txn is not validated, so that a caller without rights cannot block the member with it. */
 const maxDeniedTxnBytes = 16 * 1024;
-/** Largest response that is joined without a pause. */
+/** Bytes of a response that may be copied without a pause. */
 const unslicedBytesMax = 1024 * 1024;
 
 /** `etcdserverpb.KV`. As in etcd, an invalid request is refused as invalid even if its caller may not make it. */
@@ -133,10 +133,11 @@ function bytesOfWrite(member: ServedMember, response: EncodedResponse, call: Can
   throw lostResponse(`the limit is ${limit}: ask for fewer keys at a time, or raise --max-in-flight-bytes`, response);
 }
 
-/** Joins a large response in slices if the transport needs it in one piece, because that would delay heartbeats. */
+/** Joins a response in slices if the transport would copy much of it at once, which would delay heartbeats. */
 function finished({ runtime }: ServedMember, response: EncodedResponse, call: Cancellable): Encoded | Promise<Encoded> {
   const message = response.finish();
-  if (call.sendsParts === true || message.length <= unslicedBytesMax) return message;
+  const copiedBytes = call.sendsParts === true ? message.smallBytes : message.length;
+  if (copiedBytes <= unslicedBytesMax) return message;
   return inSlices(joining(message), new CallSlicer(runtime, call));
 }
 

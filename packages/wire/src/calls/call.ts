@@ -126,7 +126,7 @@ export interface CallContext {
     | undefined;
   /** Common name of the client's verified certificate, if the server lets clients log in by it. Never empty. */
   readonly certificateName?: string | undefined;
-  /** True if a response in parts is sent as it is. Otherwise it is joined first, without a pause. */
+  /** True if the large parts of a response are sent without a copy. Otherwise all parts are joined first, without a pause. */
   readonly sendsParts?: boolean;
   /** Returns a request header by its lower-case name. */
   metadata(name: string): string | undefined;

@@ -15,6 +15,11 @@ export class MessageParts {
     this.parts = parts;
     this.length = parts.reduce((sum, part) => sum + part.length, 0);
   }
+
+  /** Bytes in small parts, which every transport copies at once. */
+  get smallBytes(): number {
+    return this.parts.reduce((sum, part) => (isLarge(part) ? sum : sum + part.length), 0);
+  }
 }
 
 export type Encoded = Uint8Array | MessageParts;

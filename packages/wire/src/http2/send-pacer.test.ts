@@ -2,6 +2,7 @@ import { describe, expect, test, vi } from 'vitest';
 import { HandDrivenRuntime, HandDrivenSocket } from '../../test/hand-driven.ts';
 import type { Route } from '../calls/call.ts';
 import { healthCheckPath } from '../calls/grpc.ts';
+import { MessageParts } from '../calls/message-parts.ts';
 import * as dialling from '../network/dial.ts';
 import { http2Transport } from './client.ts';
 import { Flag, FrameType, frameHeaderLength, preface, Setting } from './frames.ts';
@@ -14,6 +15,7 @@ const renewalPath = '/etcdserverpb.Lease/LeaseKeepAlive';
 const routes = new Map<string, Route>([
   ['/t.S/get', { kind: 'unary', handle: (_request, _call, reply) => reply.send(large) }],
   ['/t.S/list', { kind: 'unary', handle: (_request, _call, reply) => reply.send(new Uint8Array(20_000_000)) }],
+  ['/t.S/txn', { kind: 'unary', handle: (_request, _call, reply) => reply.send(new MessageParts(Array(50_000).fill(small))) }],
   ['/t.S/put', { kind: 'unary', handle: (_request, _call, reply) => reply.send(small) }],
   [healthCheckPath, { kind: 'unary', handle: (_request, _call, reply) => reply.send(small) }],
   [renewalPath, { kind: 'stream', handle: (stream) => stream.onMessage((bytes) => stream.write(bytes)) }],
@@ -150,6 +152,17 @@ describe.for([
     expect(link.timeOf((done) => link.transfer(way, 100, done))).toBeLessThanOrEqual(firstFarMs);
     expect(link.timeOf((done) => link.transfer(way, 100, done))).toBeLessThanOrEqual(700);
   });
+});
+
+test('the small parts of a response share frames', async () => {
+  let frames = 0;
+  const counting: Script = (frame) => {
+    if (frame[3] === FrameType.DATA) frames++;
+    return 0;
+  };
+  using link = await linked({ bytesPerMs: 1_000_000, delayMs: 1, script: () => counting });
+  expect(link.timeOf((done) => link.transfer('txn', 1, done))).toBeLessThan(1_000);
+  expect(frames).toBeLessThan(40);
 });
 
 describe('one response of 20 MB', () => {

@@ -349,10 +349,21 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     const prefix = Buffer.alloc(prefixLength);
     writeUint32(prefix, 1, length);
     this.#queue ??= [];
-    for (const part of [prefix, ...parts]) {
-      if (isLarge(part)) this.#queue.push({ bytes: viewOf(part), end: part.length, isOwned: true });
-      else this.#copyTo(this.#queue, part);
+    const queue = this.#queue;
+    // Adjacent small parts share a piece, and so their frames.
+    const small: Uint8Array[] = [prefix];
+    const add = (bytes: Buffer, isOwned: boolean): void => {
+      if (bytes.length > 0) queue.push({ bytes, end: bytes.length, isOwned });
+    };
+    for (const part of parts) {
+      if (!isLarge(part)) {
+        small.push(part);
+        continue;
+      }
+      add(Buffer.concat(small.splice(0)), false);
+      add(viewOf(part), true);
     }
+    add(Buffer.concat(small), false);
     return this.#queued(prefixLength + length);
   }
 
@@ -435,25 +446,19 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     this.#queue ??= [];
     const rest = message.subarray(Math.max(0, gone - prefixLength));
     const prefix = gone === 0 ? prefixLength : 0;
-    const isKept = rest.length >= largeBytes;
-    const copied = prefix + (isKept ? 0 : rest.length);
+    const isUncopied = rest.length >= largeBytes;
+    const copied = prefix + (isUncopied ? 0 : rest.length);
     if (copied > 0) {
       const piece = this.#pieceFor(this.#queue, copied);
       if (prefix > 0) {
         piece.bytes[piece.end] = flag;
         writeUint32(piece.bytes, piece.end + 1, message.length);
       }
-      if (!isKept) piece.bytes.set(rest, piece.end + prefix);
+      if (!isUncopied) piece.bytes.set(rest, piece.end + prefix);
       piece.end += copied;
     }
-    if (isKept) this.#queue.push({ bytes: viewOf(rest), end: rest.length, isOwned: false });
+    if (isUncopied) this.#queue.push({ bytes: viewOf(rest), end: rest.length, isOwned: false });
     return this.#queued(prefix + rest.length);
-  }
-
-  #copyTo(queue: Piece[], bytes: Uint8Array): void {
-    const piece = this.#pieceFor(queue, bytes.length);
-    piece.bytes.set(bytes, piece.end);
-    piece.end += bytes.length;
   }
 
   /** Counts bytes that were added to the queue. Returns false if it is long. */
