@@ -220,6 +220,15 @@ describe('a large range', () => {
     expect(backend.fetches).toEqual([1_024, 1_024, 952]);
   });
 
+  it('ends a part with the KeyValue that reaches 16 MiB, also over several slices', async () => {
+    const { mvcc, write } = open();
+    write(0, 200, 'x'.repeat(200_000));
+    let checks = 0;
+    const slicer = { isSpent: () => ++checks % 25 === 0, nextSlice: () => Promise.resolve() };
+    const { pieces } = await mvcc.rangeParts(rangeOf({}), slicer).next(200);
+    expect(RangeResponse.decode(Buffer.concat(pieces)).kvs).toHaveLength(Math.ceil(2 ** 24 / 200_000));
+  });
+
   it('drops the values of the next part if its reader stalls, and still returns them', async () => {
     const { backend, mvcc, write, commit } = open();
     write(0, 3_000, 'value');

@@ -1,7 +1,10 @@
-import { partBytesMax, type RangeRead } from './range-read.ts';
+import type { RangeRead } from './range-read.ts';
 import { encodeKvs } from './range-response.ts';
 import type { Revisions } from './revisions.ts';
 import type { Slicer } from './slicer.ts';
+
+/** Bytes at which a part is complete even if it has fewer KeyValues than its reader expected. */
+const partBytesMax = 16 * 1024 * 1024;
 
 export interface RangePart {
   /** KeyValues as fields of a RangeResponse, in pieces. They belong to the caller. */
@@ -38,16 +41,16 @@ export class RangeParts {
   async next(maxKvs: number): Promise<RangePart> {
     this.#unpin ??= this.#revisions.pin(this.#revisions.resolve(this.revision));
     const pieces: Uint8Array[] = [];
-    for (let room = maxKvs, bytes = 0; ;) {
-      const isDone = this.#read.step(this.#slicer, room, maxKvs);
+    for (const room = { kvs: maxKvs, bytes: partBytesMax, ahead: maxKvs }; ;) {
+      const isDone = this.#read.step(this.#slicer, room);
       const kvs = this.#read.part();
       const piece = encodeKvs(kvs);
       this.#read.keep();
       pieces.push(piece);
-      room -= kvs.length;
-      bytes += piece.length;
+      room.kvs -= kvs.length;
+      room.bytes -= piece.length;
       if (isDone) break;
-      if (room <= 0 || bytes >= partBytesMax) return { pieces, end: undefined };
+      if (room.kvs <= 0 || room.bytes <= 0) return { pieces, end: undefined };
       if (this.#read.fetching !== undefined) await this.#read.fetching;
       await this.#slicer.nextSlice();
     }

@@ -45,8 +45,15 @@ interface ReadOptions {
 
 /** Bytes of KeyValues that are handled together when a large range is read or deleted. */
 export const batchBytes: number = 256 * 1024;
-/** Bytes at which a part is complete even if it has fewer KeyValues than its reader expected. */
-export const partBytesMax: number = 16 * 1024 * 1024;
+
+/** Limits of a step for a reader that takes parts. */
+interface Room {
+  /** Number of KeyValues, and their bytes, at either of which the step ends. */
+  readonly kvs: number;
+  readonly bytes: number;
+  /** Number of further keys whose values may be fetched already. */
+  readonly ahead: number;
+}
 
 /** The keys that a limit has cut off, as the range of the request for the next page. */
 export interface RangeRest {
@@ -64,6 +71,7 @@ const hotKeysPerRow = 64;
 // Number of values that a read of keys alone still looks up, because the cache of ranges decides by their size.
 const sampledKvs = 8;
 const noBytes = new Uint8Array(0);
+const unlimited: Room = { kvs: Number.POSITIVE_INFINITY, bytes: Number.POSITIVE_INFINITY, ahead: 0 };
 
 /**
  * Reads a range at one revision, however long the read takes.
@@ -137,29 +145,24 @@ export class RangeRead {
   }
 
   /**
-   * Continues reading. Returns true at the end of the range, and false when the slice is spent or `room` KeyValues are collected.
-   *
-   * @param ahead - number of keys beyond `room` whose values may be fetched already
+   * Continues reading. Returns true at the end of the range, and false when the slice is spent or the room is full.
    */
-  step(slicer?: Pick<Slicer, 'isSpent'>, room?: number, ahead = 0): boolean {
+  step(slicer?: Pick<Slicer, 'isSpent'>, room: Room = unlimited): boolean {
     try {
-      return this.#step(slicer, room, ahead);
+      return this.#step(slicer, room);
     } catch (error) {
       return this.#index.readFailed(error);
     }
   }
 
-  #step(slicer: Pick<Slicer, 'isSpent'> | undefined, room: number | undefined, ahead: number): boolean {
+  #step(slicer: Pick<Slicer, 'isSpent'> | undefined, room: Room): boolean {
     this.#revisions.checkEpoch(this.#epoch);
     if (this.#range === undefined) return this.#readKey();
     if (this.#range.isEmpty()) return true;
-    const pause = new Pause(
-      slicer,
-      () => (room !== undefined && (this.#kvs.length >= room || this.#bytes >= partBytesMax)) || this.#endsEarly,
-    );
+    const pause = new Pause(slicer, () => this.#kvs.length >= room.kvs || this.#bytes >= room.bytes || this.#endsEarly);
     if (!this.#hasBegun) this.#begin(pause);
     if (this.#sorted === undefined) {
-      const isAtEnd = this.#scanAndCollect(pause, (room ?? Number.POSITIVE_INFINITY) + ahead);
+      const isAtEnd = this.#scanAndCollect(pause, room.kvs + room.ahead);
       if (this.#endsEarly) return true;
       if (!isAtEnd) return false;
       const wasScanned = this.#matched === undefined && this.#total === undefined;
