@@ -1,4 +1,4 @@
-import type { Client } from '@conclave/sdk';
+import type { Client, Credentials } from '@conclave/sdk';
 import type { ConclaveServer, ServerOptions } from '@conclave/server';
 import type { Disk, DiskFile } from '@conclave/server/internal';
 import { Random, VirtualRuntime } from '@conclave/testing';
@@ -18,7 +18,7 @@ export interface DeploymentOptions {
   /** Default: 3. */
   readonly members?: number;
   /** Options of every member. Default: none. */
-  readonly server?: Pick<ServerOptions, 'advertise' | 'bcryptCost'>;
+  readonly server?: Pick<ServerOptions, 'advertise' | 'bcryptCost' | 'initialClusterState'>;
 }
 
 export interface ClientPlace {
@@ -28,6 +28,10 @@ export interface ClientPlace {
   readonly balancer?: (() => Host) | undefined;
   /** Wraps each connection at the member's end. */
   readonly wrap?: ((connection: Connection) => Connection) | undefined;
+  /** Default: `shop`. */
+  readonly application?: string | undefined;
+  /** Default: none. */
+  readonly credentials?: Credentials | undefined;
 }
 
 /** A cluster of one release and its clients, in virtual time and with default options. */
@@ -37,7 +41,7 @@ export class Deployment {
   readonly random: Random;
   readonly calls: SimulatedCalls;
   readonly peers: SimulatedPeers;
-  readonly hosts: readonly Host[];
+  readonly hosts: Host[];
   /** Number of requests, messages on streams and pings that all clients have sent. */
   requests = 0;
   readonly #options: DeploymentOptions;
@@ -95,6 +99,8 @@ export class Deployment {
     roundTripMs = this.#options.roundTripMs,
     balancer,
     wrap = (same) => same,
+    application = 'shop',
+    credentials,
   }: ClientPlace = {}): Promise<{ client: Client; machine: Machine }> {
     const machine = this.#addMachine();
     const runtime = machine.boot();
@@ -106,13 +112,22 @@ export class Deployment {
         delayMs: roundTripMs / 2,
         onSend: () => this.requests++,
         open: () => {
-          const host = balancer?.() ?? (this.hosts.find((one) => one.machine.name === address) as Host);
+          // An advertised address has a port.
+          const [name] = address.split(':');
+          const host = balancer?.() ?? (this.hosts.find((one) => one.machine.name === name) as Host);
           return { connection: wrap(near(host.machine.name)), hasCrashed: () => host.hasCrashed };
         },
       });
     const endpoints = balancer === undefined ? this.hosts.map((host) => host.machine.name) : ['balancer'];
-    const identity = { application: 'shop', host: machine.name, pid: 1 };
-    return { client: await this.product.connect({ endpoints, transport, runtime, identity, log: silentLog }), machine };
+    const identity = { application, host: machine.name, pid: 1 };
+    return { client: await this.product.connect({ endpoints, transport, runtime, identity, credentials, log: silentLog }), machine };
+  }
+
+  /** Adds a machine for a further member. Start it once the cluster has that member. */
+  addHost(): Host {
+    const host = new Host(this, this.#addMachine(), { ...this.#options.server, initialClusterState: 'existing' });
+    this.hosts.push(host);
+    return host;
   }
 
   /** Returns the number of entries in the longest log. */

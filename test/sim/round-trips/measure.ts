@@ -1,4 +1,4 @@
-import type { Client } from '@conclave/sdk';
+import type { Client, Credentials } from '@conclave/sdk';
 import { Deployment } from '../releases/deployment.ts';
 import * as product from '../releases/product.ts';
 
@@ -23,6 +23,10 @@ export type Play = (stage: Stage) => Promise<unknown>;
 
 interface Setup {
   readonly play: Play;
+  /** Default: 1. */
+  readonly members?: number;
+  /** Login of `other`, which reads the length of the log. Default: none. */
+  readonly credentials?: Credentials;
   /** A pause counts as more round trips on a faster link. Default: 10. */
   readonly roundTripMs?: number;
   /** Time after the call in which further writes count as its own. The store also rests this long before the call. Default: 500. */
@@ -37,15 +41,15 @@ export interface Cost {
   readonly writes: string;
 }
 
-/** Plays a scene on a store of its own, so that no row depends on another. Only the link to its one member takes time. */
+/** Plays a scene on a store of its own, so that no row depends on another. Only the links take time. */
 export async function measure(scene: Scene): Promise<Cost> {
-  const { play, roundTripMs = 10, settleMs = 500 }: Setup = typeof scene === 'function' ? { play: scene } : scene;
-  const deployment = new Deployment(product, { seed: 1, roundTripMs, members: 1, server });
+  const { play, members = 1, credentials, roundTripMs = 10, settleMs = 500 }: Setup = typeof scene === 'function' ? { play: scene } : scene;
+  const deployment = new Deployment(product, { seed: 1, roundTripMs, members, server });
   const roundTrips: number[] = [];
   const writes: number[] = [];
   await deployment.run(async () => {
     await using client = (await deployment.connect()).client;
-    await using other = (await deployment.connect()).client;
+    await using other = (await deployment.connect({ credentials })).client;
     // `Deployment.logEntries` would connect for each reading, which takes more CPU than most scenes.
     const logEntries = async (): Promise<number> => Number((await other.maintenance.at('m1').status()).raftIndex);
     const count = async <T>(call: () => T): Promise<Awaited<T>> => {

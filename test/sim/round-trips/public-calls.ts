@@ -6,7 +6,7 @@ import { listFolder } from '@conclave/testkit';
 export function publicCalls(): ReadonlySet<string> {
   const reports = ['sdk', 'recipes'].flatMap((name) => {
     const folder = join('packages', name, 'api');
-    return listFolder(folder).flatMap((file) => (file === 'operations.api.md' ? [] : readFileSync(join(folder, file), 'utf8')));
+    return listFolder(folder).map((file) => readFileSync(join(folder, file), 'utf8'));
   });
   return new Set(reports.flatMap(callsIn));
 }
@@ -49,6 +49,7 @@ const withoutStore = callsOf(`
   FlagReader.boolean,details,number,object,string,value Flags.export,list,preview,select,snapshot,status
   Discovery.call,changes,explain,invalid,pick,status Picked.done Registration.status Schedule.status
   Barrier.status QueueConsumer.status RateLimit.status ShardGroup.status,watchMembers
+  operations withoutSecrets ConfigOperations.namesOf StagedRun.status
 `);
 
 /** Methods that users implement, and Conclave calls. */
@@ -64,11 +65,8 @@ const hidden = callsOf(`
   Registration.checkNow UserClient.changePasswordHash
 `);
 
-/** Administration that needs several members, a login, TLS or real files, or that cannot be repeated on one store. */
-const unmeasured = callsOf(`
-  AuthClient.disable,enable ClusterClient.add,promote MemberMaintenance.defragment,inspect
-  MaintenanceClient.cancelDowngrade,enableDowngrade,moveLeader,validateDowngrade
-`);
+/** Opens a real socket, and finds nothing through a simulated transport. */
+const unmeasured = ['MemberMaintenance.inspect'];
 
 /** Public calls that need no row. */
 export const excusedCalls: readonly string[] = [...withoutStore, ...implementedByUsers, ...hidden, ...unmeasured];

@@ -72,7 +72,7 @@ const openLatch = ({ client, name }: Stage) => latch(client, name, { count: 1 })
 const joinLatch = async (stage: Stage) => (await openLatch(stage)).join('one');
 const openShards = ({ client, name }: Stage) => shards(client, name, ['a'], untilAborted);
 
-function untilAborted({ signal }: { readonly signal: AbortSignal }): Promise<unknown> {
+export function untilAborted({ signal }: { readonly signal: AbortSignal }): Promise<unknown> {
   return new Promise((resolve) => signal.addEventListener('abort', resolve));
 }
 
@@ -92,7 +92,7 @@ function handOver(take: (client: Client, name: string) => Promise<AsyncDisposabl
 }
 
 /** Waits longer for writes, because a process reports its settings after a pause. */
-const reported = (play: Play): Scene => ({ play, settleMs: 3_000 });
+export const reported = (play: Play): Scene => ({ play, settleMs: 3_000 });
 
 const onLock = on(takeLock);
 const onRivalLock = on(({ other, name }) => lock(other, name));

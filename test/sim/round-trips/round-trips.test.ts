@@ -4,6 +4,7 @@ import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { expect, test } from 'vitest';
 import { measure } from './measure.ts';
+import { operationScenes } from './operation-scenes.ts';
 import { excusedCalls, publicCalls } from './public-calls.ts';
 import { recipeScenes } from './recipe-scenes.ts';
 import { sdkScenes } from './sdk-scenes.ts';
@@ -11,7 +12,7 @@ import { sdkScenes } from './sdk-scenes.ts';
 const tablePath = resolve(import.meta.dirname, 'table.md');
 const pagePath = resolve('docs', 'reference', 'performance.md');
 const head = '| call | case | round trips | writes |\n|---|---|---|---|\n';
-const rows = Object.entries({ ...sdkScenes, ...recipeScenes }).map(([title, scene]) => {
+const rows = Object.entries({ ...sdkScenes, ...recipeScenes, ...operationScenes }).map(([title, scene]) => {
   const [, call = '', when = ''] = /^([\w.]+)(?:: (.*))?$/.exec(title) ?? [];
   return { call, title, scene, start: `| \`${call}\` | ${when} |` };
 });

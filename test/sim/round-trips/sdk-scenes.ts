@@ -12,6 +12,7 @@ import {
   withPolicy,
 } from '@conclave/sdk';
 import { firstValueFrom } from 'rxjs';
+import { expect } from 'vitest';
 import { after, on, opening, type Play, plain, type Scene, type Stage } from './measure.ts';
 
 const ttlSeconds = 60;
@@ -45,6 +46,40 @@ async function addLearner({ client, name }: Stage) {
   return { id: learner.id, [Symbol.asyncDispose]: async () => void (await client.cluster.remove(learner.id)) };
 }
 
+/** Connects to the leader, because a write through a follower takes another round trip. */
+async function leaderClient({ deployment }: Stage): Promise<Client> {
+  return (await deployment.connect({ balancer: () => deployment.leader })).client;
+}
+
+/** Measures a call in a cluster of three, after the time for which members must have been connected before one is added. */
+function amongThree(play: (client: Client, stage: Stage) => Promise<unknown>): Scene {
+  return {
+    members: 3,
+    async play(stage) {
+      await stage.deployment.sleep(6_000);
+      await using client = await leaderClient(stage);
+      await play(client, stage);
+    },
+  };
+}
+
+/** Enables authentication and disables it again, and measures one of the two. */
+function switchAuth(measured: 'enable' | 'disable'): Scene {
+  const credentials = { username: 'root', password: 'secret' };
+  const play: Play = async ({ client, deployment, count }) => {
+    await client.users.add('root', { password: credentials.password });
+    await client.users.grantRole('root', 'root');
+    await (measured === 'enable' ? count(() => client.auth.enable()) : client.auth.enable());
+    await using root = (await deployment.connect({ credentials })).client;
+    // Logs in, which is not part of the call.
+    await root.auth.status();
+    await (measured === 'disable' ? count(() => root.auth.disable()) : root.auth.disable());
+    await client.users.delete('root');
+  };
+  return { play, credentials };
+}
+
+const refused = (call: Promise<unknown>) => expect(call).rejects.toMatchObject({ code: 'downgrade-version-invalid' });
 const onLease = on(grant);
 const onClient = on(newClient);
 const onSession = on(({ client }) => client.session());
@@ -62,9 +97,7 @@ const subscribe = (watch: { subscribe(): unknown }): unknown => watch.subscribe(
 /** Scenes by the title of their row: the call, and after a colon the case. */
 export const sdkScenes: Readonly<Record<string, Scene>> = {
   connect: opening(newClient),
-  'Client.sync': on(async ({ deployment }) => (await deployment.connect({ balancer: () => deployment.leader })).client)((client) =>
-    client.sync(),
-  ),
+  'Client.sync': on(leaderClient)((client) => client.sync()),
   'Client.drain': onClient((client) => client.drain()),
   'Client.close': onClient((client) => client.close()),
 
@@ -167,6 +200,8 @@ export const sdkScenes: Readonly<Record<string, Scene>> = {
   'Hold.release': onHeldKey((held) => held.release()),
 
   'AuthClient.status': plain(({ client }) => client.auth.status()),
+  'AuthClient.enable: the writes include a login': switchAuth('enable'),
+  'AuthClient.disable': switchAuth('disable'),
   'UserClient.add': plain(addUser),
   'UserClient.get': after(addUser, ({ client, name }) => client.users.get(name)),
   'UserClient.list': plain(({ client }) => client.users.list()),
@@ -190,10 +225,28 @@ export const sdkScenes: Readonly<Record<string, Scene>> = {
   'ClusterClient.addLearner': opening(addLearner),
   'ClusterClient.update': on(addLearner)(({ id }, { client }) => client.cluster.update(id, ['http://moved:2380'])),
   'ClusterClient.remove': after(addLearner, ({ client }, { id }) => client.cluster.remove(id)),
+  'ClusterClient.add: at the leader of three members': amongThree(async (client, { name, count }) => {
+    const added = await count(() => client.cluster.add([`http://${name}:2380`]));
+    await client.cluster.remove(added.member.id);
+  }),
+  'ClusterClient.promote: at the leader of three members or more': amongThree(async (client, { deployment, count }) => {
+    const host = deployment.addHost();
+    const added = await client.cluster.addLearner([`http://${host.machine.name}:2380`]);
+    await host.start();
+    await count(() => client.cluster.promote(added.member.id));
+  }),
+  'MaintenanceClient.moveLeader: at the leader of three members': amongThree(async (client, { deployment, other, count }) => {
+    const { memberId } = await other.maintenance.at(deployment.follower.machine.name).status();
+    await count(() => client.maintenance.moveLeader(memberId));
+  }),
+  'MaintenanceClient.validateDowngrade: our server refuses it': plain(({ client }) => refused(client.maintenance.validateDowngrade('3.6'))),
+  'MaintenanceClient.enableDowngrade: our server refuses it': plain(({ client }) => refused(client.maintenance.enableDowngrade('3.6'))),
+  'MaintenanceClient.cancelDowngrade: none is under way': plain(({ client }) => client.maintenance.cancelDowngrade()),
   'MaintenanceClient.alarms': plain(({ client }) => client.maintenance.alarms()),
   'MaintenanceClient.disarm: no alarm is raised': plain(({ client }) => client.maintenance.disarm()),
   'MemberMaintenance.status': plain((stage) => member(stage).status()),
   'MemberMaintenance.snapshot: a small store': plain((stage) => Array.fromAsync(member(stage).snapshot())),
+  'MemberMaintenance.defragment': plain((stage) => member(stage).defragment()),
   'MemberMaintenance.hash': plain((stage) => member(stage).hash()),
   'MemberMaintenance.hashKv': plain((stage) => member(stage).hashKv()),
 };
