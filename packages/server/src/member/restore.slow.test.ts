@@ -118,6 +118,22 @@ test('restores from the data dir of a killed member, with the writes that only i
   expect(await client.get('leased')).toBeUndefined();
 });
 
+test('restores from a data dir the keys that a compaction has passed before they were indexed', async () => {
+  const running = join(dir.path, 'compacting');
+  const killed = join(dir.path, 'killed-compacting');
+  const dataDir = join(dir.path, 'rescued-compacted');
+  await restoreBackup(file, { dataDir: running });
+  await using old = await startServer({ dataDir: running, storage: { bounds: { flushDelayMs: 3_600_000 } } });
+  await using writer = await clientOf(old);
+  await writer.put('older', 'still live');
+  await writer.compact((await writer.put('newer', '')).revision);
+  cpSync(running, killed, { recursive: true, filter: (path) => !path.endsWith('.tmp') });
+  await restoreBackup(killed, { dataDir });
+  await using server = await startServer({ dataDir });
+  await using client = await clientOf(server);
+  expect((await client.get('older'))?.value).toBe('still live');
+});
+
 test('refuses a damaged data dir, names its file and the other sources, and creates nothing', async () => {
   const source = join(dir.path, 'damaged');
   const dataDir = join(dir.path, 'not-rescued');

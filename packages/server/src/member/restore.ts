@@ -180,7 +180,7 @@ export async function withSource<T>(
       const member = new StoppedMember(store);
       // Also beyond the commit index: a write may be acknowledged before that index is stored.
       for (const entry of recovered.entries) await member.apply(entry);
-      return use(new EtcdDatabase(source, exportState(store, slicer)), identity.clusterId);
+      return use(new EtcdDatabase(source, exportState(member.mvcc.index.tables, slicer)), identity.clusterId);
     });
   } catch (error) {
     if (error instanceof CorruptionError) error.message += `. ${damagedSourceCure}`;
