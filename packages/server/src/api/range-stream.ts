@@ -212,7 +212,7 @@ class SortedParts implements KvSink, Parts {
     const result = mvcc.range(request, slicer, { sink });
     // KeyValues of a result without a promise must be copied in this turn.
     const { kvs, count, more } = isPromise(result) ? await result : result;
-    sink.take(kvs);
+    for (const kv of kvs) sink.take(kv);
     sink.#end = { count, more };
     return sink;
   }
@@ -221,11 +221,9 @@ class SortedParts implements KvSink, Parts {
     this.maxBytes = maxBytes;
   }
 
-  take(kvs: readonly Uint8Array[]): void {
-    for (const kv of kvs) {
-      this.#kvs.push(new Uint8Array(kv));
-      this.bytes += kv.length;
-    }
+  take(kv: Uint8Array): void {
+    this.#kvs.push(new Uint8Array(kv));
+    this.bytes += kv.length;
     if (this.bytes > this.maxBytes) this.drop();
   }
 

@@ -478,7 +478,7 @@ export class Applier {
     let bytes = 0;
     let deleted = 0;
     const take = (): void => {
-      response.take(kvs.splice(0), prevKvsTag);
+      response.addKvs(kvs.splice(0), prevKvsTag);
       bytes = 0;
     };
     const onDeleted = (key: Uint8Array, head: Head): void => {

@@ -23,8 +23,8 @@ export class RangeCondition implements KvSink {
     this.#compare = compare;
   }
 
-  take(kvs: readonly Uint8Array[]): void {
-    if (kvs.length > 0 && !holds(this.#compare, kvs)) this.drop();
+  take(kv: Uint8Array): void {
+    if (!holds(this.#compare, [kv])) this.drop();
   }
 
   drop(): void {
@@ -33,7 +33,7 @@ export class RangeCondition implements KvSink {
 
   /** Returns whether the condition holds, given the result of the read. */
   holdsAfter({ kvs, count }: RangeResult): boolean {
-    this.take(kvs);
+    for (const kv of kvs) this.take(kv);
     return count === 0 ? holds(this.#compare, []) : !this.isDropped;
   }
 }

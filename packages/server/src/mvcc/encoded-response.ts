@@ -1,11 +1,12 @@
 import { ResponseHeader } from '@conclave/protocol';
 import { MessageParts } from '@conclave/wire';
-import { allocate } from '../storage/backend/slab.ts';
+import { allocate, allocateUnsafe } from '../storage/backend/slab.ts';
 import type { KvSink, RangeResult } from './range-read.ts';
-import { encodeHeaderField, encodeKvs, encodeTail } from './range-response.ts';
+import { encodeHeaderField, encodeKvs, encodeTail, fieldSize, kvTag, putField } from './range-response.ts';
 import { putVarint, varintSize } from './varint.ts';
 
 const noBytes = new Uint8Array(0);
+const blockBytes = 64 * 1024;
 
 interface ResponseMemory {
   growTo(bytes: number): boolean;
@@ -23,6 +24,9 @@ export class EncodedResponse implements KvSink {
   readonly maxBytes: number;
   /** Undefined once dropped. */
   #parts: Uint8Array[] | undefined;
+  /** The part that {@link take} is filling. It follows the others. */
+  #block: Uint8Array = noBytes;
+  #blockUsed = 0;
   #size = 0;
   readonly #memory: ResponseMemory | undefined;
 
@@ -46,32 +50,52 @@ export class EncodedResponse implements KvSink {
   }
 
   get isEmpty(): boolean {
-    return this.#parts?.length === 0;
+    return this.#size === 0 && !this.isDropped;
   }
 
   drop(): void {
     this.#parts = undefined;
+    this.#block = noBytes;
+    this.#blockUsed = 0;
   }
 
   /** Adds encoded fields, without copying them. Large ones must have a buffer of their own: see {@link MessageParts}. */
   add(fields: Uint8Array): void {
+    this.#endBlock();
     this.#parts?.push(fields);
     this.#grow(fields.length);
   }
 
   /** Adds KeyValues as fields with the given tag; by default as those of a RangeResponse. */
-  take(kvs: readonly Uint8Array[], tag?: number): void {
+  addKvs(kvs: readonly Uint8Array[], tag?: number): void {
     if (kvs.length > 0 && !this.isDropped) this.add(encodeKvs(kvs, tag));
+  }
+
+  /** Adds one of many KeyValues of a RangeResponse. */
+  take(kv: Uint8Array): void {
+    if (this.isDropped) return;
+    const size = fieldSize(kv);
+    const isNewBlock = this.#blockUsed + size > this.#block.length;
+    if (isNewBlock) {
+      this.#endBlock();
+      // Blocks stay three quarters full, whatever the sizes.
+      this.#block = allocateUnsafe(Math.max(blockBytes, 4 * size));
+    }
+    this.#blockUsed = putField(this.#block, this.#blockUsed, kvTag, kv);
+    // Asks for memory once a block.
+    if (isNewBlock || this.#size + size > this.maxBytes) this.#grow(size);
+    else this.#size += size;
   }
 
   /** Adds the end of a RangeResponse: the KeyValues that were not taken yet, and the totals. */
   endRange(result: RangeResult): void {
-    this.take(result.kvs);
+    this.addKvs(result.kvs);
     this.add(encodeTail(result));
   }
 
   /** Keeps a place for bytes that depend on what follows them. Returns the function that fills it. */
   reserve(): (bytes: Uint8Array) => void {
+    this.#endBlock();
     const at = (this.#parts?.push(noBytes) ?? 0) - 1;
     return (bytes) => {
       if (this.#parts !== undefined) this.#parts[at] = bytes;
@@ -95,10 +119,18 @@ export class EncodedResponse implements KvSink {
 
   /** Returns the whole message, once. */
   finish(): MessageParts {
+    this.#endBlock();
     const parts = this.#parts;
     if (parts === undefined) throw new Error('the response was dropped');
     this.drop();
     return new MessageParts([encodeHeaderField(this.header ?? ResponseHeader.create()), ...parts]);
+  }
+
+  #endBlock(): void {
+    if (this.#blockUsed === 0) return;
+    this.#parts?.push(this.#block.subarray(0, this.#blockUsed));
+    this.#block = noBytes;
+    this.#blockUsed = 0;
   }
 
   #grow(bytes: number): void {

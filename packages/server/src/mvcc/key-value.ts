@@ -7,6 +7,7 @@
  */
 
 import { hashOfBytes } from '../storage/backend/bytes.ts';
+import type { ReusedBytes } from '../storage/backend/reused-bytes.ts';
 import { allocate } from '../storage/backend/slab.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import { putVarint, varintSize } from './varint.ts';
@@ -43,14 +44,15 @@ export interface KvInit {
   readonly lease: bigint;
 }
 
-/** Returns the stored form of a KeyValue. Key and value are copied. */
-export function encodeKv(init: KvInit): Uint8Array {
+/** Returns the stored form of a KeyValue. Key and value are copied. With `memory`, a later call overwrites the result. */
+export function encodeKv(init: KvInit, memory?: ReusedBytes): Uint8Array {
   const { key, value, lease } = init;
   const keyField = 1 + varintSize(key.length) + key.length;
   const numbers = 3 + varintSize(init.createRevision) + varintSize(init.modRevision) + varintSize(init.version);
   const valueField = value.length === 0 ? 0 : 1 + varintSize(value.length) + value.length;
   const leaseField = lease === 0n ? 0 : 1 + leaseSize(lease);
-  const bytes = allocate(keyField + numbers + valueField + leaseField);
+  const size = keyField + numbers + valueField + leaseField;
+  const bytes = memory?.take(size) ?? allocate(size);
   let at = putBytes(bytes, 0, keyTag, key);
   at = putNumber(bytes, at, createTag, init.createRevision);
   at = putNumber(bytes, at, modTag, init.modRevision);

@@ -24,7 +24,7 @@ test.each<[string, RangeRequest['sortTarget'], (a: KvInit, b: KvInit) => number]
   ['value', VALUE, (a, b) => Buffer.compare(a.value, b.value)],
 ])('returns the start of a stable sort by %s, for any limit', (_name, sortTarget, compare) => {
   for (const sortOrder of [ASCEND, DESCEND]) {
-    const all = kvs.toSorted(sortOrder === ASCEND ? compare : (a, b) => compare(b, a)).map(encodeKv);
+    const all = kvs.toSorted(sortOrder === ASCEND ? compare : (a, b) => compare(b, a)).map((kv) => encodeKv(kv));
     for (const limit of [0, 1, 7, 250, 599, 601]) {
       const sorter = new KvSorter(RangeRequest.create({ sortTarget, sortOrder, limit }), 2 ** 20);
       for (const kv of kvs) sorter.add(encodeKv(kv));

@@ -9,11 +9,13 @@ import {
 } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
+import { joined } from '@conclave/wire';
 import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import type { PackedValues, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { EncodedResponse } from './encoded-response.ts';
 import { Mvcc } from './mvcc.ts';
 import type { RangePart } from './range-parts.ts';
 import type { Slicer } from './slicer.ts';
@@ -156,6 +158,20 @@ describe('a large range', () => {
         const { kvs, count, more } = await mvcc.range({ ...request, sortOrder }, slicer);
         expect({ kvs: kvs.map(hex), count, more }).toEqual({ kvs: expected, count: all.length, more: expected.length < all.length });
       }
+    });
+    await fc.assert(property, { numRuns: repetitions(100, 2_000), seed: 1 });
+  });
+
+  it('equals the reads of its keys if it is encoded while it is read, in any order', async () => {
+    const sortTarget = fc.constantFrom(RangeRequest_SortTarget.KEY, RangeRequest_SortTarget.VERSION);
+    const property = fc.property(scene, sortTarget, async (given, target) => {
+      const { mvcc, request, slicer, all } = await prepare({ ...given, limit: 0 });
+      const sink = new EncodedResponse(2 ** 30);
+      sink.endRange(await mvcc.range({ ...request, sortTarget: target, sortOrder: RangeRequest_SortOrder.ASCEND }, slicer, { sink }));
+      const { kvs } = RangeResponse.decode(joined(sink.finish()));
+      const found = kvs.map((kv) => hex(KeyValue.encode(kv)));
+      const versionOf = (kv: string): number => KeyValue.decode(Buffer.from(kv, 'hex')).version;
+      expect(found).toEqual(target === RangeRequest_SortTarget.KEY ? all : all.toSorted((a, b) => versionOf(a) - versionOf(b)));
     });
     await fc.assert(property, { numRuns: repetitions(100, 2_000), seed: 1 });
   });

@@ -1,5 +1,6 @@
 import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { hashOfBytes, successor } from '../storage/backend/bytes.ts';
+import { ReusedBytes } from '../storage/backend/reused-bytes.ts';
 import { allocateUnsafe } from '../storage/backend/slab.ts';
 import { type Head, readHead } from './head-row.ts';
 import { canSelect, hasFilter, passesFilter, select } from './hot-selection.ts';
@@ -22,14 +23,14 @@ export interface RangeResult {
   readonly more: boolean;
 }
 
-/** Receives the KeyValues of a large range while it is read, so that the read holds only a few at a time. */
+/** Receives the KeyValues of a large range while it is read, so that the read need not hold them. */
 export interface KvSink {
   /** Maximum bytes of the KeyValues that the read may hold in order to sort them. Above it, the read calls `drop`. */
   readonly maxBytes: number;
   /** True if no more KeyValues are wanted. The read then ends early, and its result means nothing. */
   readonly isDropped: boolean;
-  /** Takes the next KeyValues, which may be views of storage. The last ones are left for the result. */
-  take(kvs: readonly Uint8Array[]): void;
+  /** Takes the next KeyValue, whose bytes are valid only during the call. A short read leaves them all for its result instead. */
+  take(kv: Uint8Array): void;
   drop(): void;
 }
 
@@ -105,6 +106,8 @@ export class RangeRead {
   /** Bytes of `#kvs`. */
   #bytes = 0;
   readonly #sink: KvSink | undefined;
+  /** Set once the sink gets each KeyValue at once. Has the memory for those that the read builds itself. */
+  #passing: { readonly sink: KvSink; readonly memory: ReusedBytes } | undefined;
   /** Set if KeyValues are not found in the order of the response. */
   #sorter: KvSorter | undefined;
   /** The sorted KeyValues that are not collected yet. Set once the range is scanned. */
@@ -243,7 +246,7 @@ export class RangeRead {
 
   /** Passes what was read so far to the sink, or else copies it out of storage. Call this before returning to the event loop. */
   keep(): void {
-    this.#sink?.take(this.part());
+    this.#beginPassing();
     const kvs = this.#kvs;
     // A buffer for each would cost more than reading it.
     const copies = allocateUnsafe(kvs.slice(this.#owned).reduce((sum, kv) => sum + kv.length, 0));
@@ -358,7 +361,10 @@ export class RangeRead {
     if (version === undefined) return 0;
     if (!this.#needsValues && 'version' in version && this.#count >= sampledKvs) {
       const { createRevision, main } = version;
-      const kv = encodeKv({ key, value: noBytes, createRevision, modRevision: main, version: version.version, lease: 0n });
+      const kv = encodeKv(
+        { key, value: noBytes, createRevision, modRevision: main, version: version.version, lease: 0n },
+        this.#passing?.memory,
+      );
       this.#take(kv, (this.#scannedBytes ?? 0) / this.#count);
       return kv.length;
     }
@@ -385,9 +391,20 @@ export class RangeRead {
   }
 
   #collect(kv: Uint8Array): void {
+    if (this.#passing !== undefined) {
+      this.#passing.sink.take(kv);
+      return;
+    }
     this.#kvs.push(kv);
     this.#bytes += kv.length;
-    if (this.#bytes >= batchBytes && this.#range !== undefined) this.#sink?.take(this.part());
+    if (this.#bytes >= batchBytes && this.#range !== undefined) this.#beginPassing();
+  }
+
+  #beginPassing(): void {
+    const sink = this.#sink;
+    if (sink === undefined || this.#passing !== undefined) return;
+    for (const kv of this.part()) sink.take(kv);
+    this.#passing = { sink, memory: new ReusedBytes() };
   }
 }
 

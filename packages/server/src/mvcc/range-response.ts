@@ -4,7 +4,7 @@ import type { RangeResult } from './range-read.ts';
 import { putVarint, varintSize } from './varint.ts';
 
 const headerTag = 0x0a;
-const kvTag = 0x12;
+export const kvTag = 0x12;
 const moreTag = 0x18;
 const countTag = 0x20;
 
@@ -71,11 +71,12 @@ function sizeOf(kvs: readonly Uint8Array[]): number {
   return size;
 }
 
-function fieldSize(contents: Uint8Array): number {
+export function fieldSize(contents: Uint8Array): number {
   return 1 + varintSize(contents.length) + contents.length;
 }
 
-function putField(bytes: Uint8Array, start: number, tag: number, contents: Uint8Array): number {
+/** Returns the position after the field. */
+export function putField(bytes: Uint8Array, start: number, tag: number, contents: Uint8Array): number {
   bytes[start] = tag;
   const at = putVarint(bytes, start + 1, contents.length);
   bytes.set(contents, at);
