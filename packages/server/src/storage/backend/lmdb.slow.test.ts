@@ -73,7 +73,7 @@ test('reads many values on the thread of the writer, and leaves out those that a
   expect(values?.ends).toEqual(Int32Array.of(100, 100, 100, 300_100, 300_100, 300_100));
   expect(values?.bytes.slice(0, 100)).toEqual(new Uint8Array(100).fill(1).buffer);
   // Answered reads leave the backlog.
-  for (let round = 0; round < 20; round++) expect((await read(0, 1))?.bytes).toEqual(new Uint8Array(200).fill(1, 100).buffer);
+  for (let round = 0; round < 20; round++) expect((await read(0, 1))?.bytes.slice(0, 200)).toEqual(new Uint8Array(200).fill(1, 100).buffer);
   const last = read(0);
   await backend.close();
   expect((await last)?.ends).toHaveLength(1);

@@ -3,9 +3,8 @@ import type { WriterContext } from './writer-context.ts';
 
 type Read = (table: number, keys: Uint8Array, keyBytes: number) => PackedValues;
 
-/** Looks up values. Leaves out those that are missing, damaged or beyond the scratch space: the main thread reads them itself. */
+/** Looks up values. Leaves out those that are missing, damaged or beyond 512 KiB: the main thread reads them itself. */
 export function writerReader({ crc32, format: { checksumBytes }, root, stores }: WriterContext): Read {
-  const scratch = new Uint8Array(512 << 10);
   const viewBytesMax = 1_024;
   const views = {
     /** Buffer in which the engine returns values. Every view in `byLength` lies in it. */
@@ -24,6 +23,7 @@ export function writerReader({ crc32, format: { checksumBytes }, root, stores }:
   };
 
   return (table, keys, keyBytes) => {
+    const found = Buffer.allocUnsafeSlow(512 << 10);
     const ends = new Int32Array(keys.length / keyBytes);
     const key = new Uint8Array(keyBytes);
     let used = 0;
@@ -32,11 +32,11 @@ export function writerReader({ crc32, format: { checksumBytes }, root, stores }:
       for (; row < ends.length; row++) {
         for (let at = 0; at < keyBytes; at++) key[at] = keys[row * keyBytes + at]!;
         const stored = stores[table]!.getBinaryFast(key);
-        if (stored !== undefined && used + stored.length > scratch.length) break;
+        if (stored !== undefined && used + stored.length > found.length) break;
         if (stored !== undefined && stored.length > checksumBytes) {
           const value = views.of(stored);
           if ((crc32(value) | 0) === (stored[0]! | (stored[1]! << 8) | (stored[2]! << 16) | (stored[3]! << 24))) {
-            scratch.set(value, used);
+            found.set(value, used);
             used += value.length;
           }
         }
@@ -47,6 +47,6 @@ export function writerReader({ crc32, format: { checksumBytes }, root, stores }:
     }
     // An open snapshot would pin the pages that later commits free.
     root.resetReadTxn();
-    return { bytes: scratch.buffer.slice(0, used), ends: ends.fill(used, row) };
+    return { bytes: found.buffer, ends: ends.fill(used, row) };
   };
 }
