@@ -43,7 +43,7 @@ async function start(dataDir: string, env: NodeJS.ProcessEnv = process.env): Pro
     child.stderr.on('data', hear);
     void exited.then(() => fail(new Error(output)));
   });
-  // A new data dir begins in format 1.
+  // Up to 0.9.0, a new data dir begins in format 1.
   if (entryVersion >= 4) await eventually('it has format 2', () => readFileSync(join(dataDir, 'FORMAT'), 'utf8').endsWith('2\n'));
   return {
     address: `127.0.0.1:${port}`,

@@ -101,7 +101,7 @@ export const indexMutants: readonly Mutant[] = [
   {
     name: 'index-receiver-keeps-deferred-rows',
     origin: 'the deferred rows of the old state stay over a snapshot',
-    edits: [server('mvcc/key-index', 'undefined : this.#rebuilt(watermark);', 'undefined : (this.#deferred ?? this.#rebuilt(watermark));')],
+    edits: [server('mvcc/key-index', 'this.#hot.clear();\n    this.#deferred = this.#rebuilt();', 'this.#hot.clear();')],
     finders: [snapshots, aimed(20)],
   },
   {
@@ -135,10 +135,22 @@ export const indexMutants: readonly Mutant[] = [
     finders: [model],
   },
   {
-    name: 'index-conversion-back-stays-recorded',
-    origin: 'a pointer is stored behind a conversion to format 1, which 0.8.0 would continue',
-    edits: [server('mvcc/key-index', '      this.#converter.turnForward();\n', '')],
-    finders: [unit('mvcc/key-index.slow', 'that 0.8.0 began')],
+    name: 'index-conversion-back-continued-forward',
+    origin: 'a conversion to format 1 is undone only from the key that it had reached',
+    edits: [server('mvcc/format-converter', 'row[0] === 1 ? lowestKey : ', '')],
+    finders: [unit('mvcc/key-index.slow', 'an older release began')],
+  },
+  {
+    name: 'index-old-head-moved-to-past',
+    origin: 'a KeyValue that 0.9.0 has left in `head` replaces its own row of `past`, without the sub-revision',
+    edits: [server('mvcc/key-index', 'previous.kv === undefined && ', '')],
+    finders: [unit('mvcc/key-index.slow', 'an older release began')],
+  },
+  {
+    name: 'index-first-key-without-watermark',
+    origin: 'the first keys of a new store are committed before its watermark, so they count as format 1',
+    edits: [server('mvcc/key-index', 'deferred.storeWatermark(main - 1);', 'void main;')],
+    finders: [model],
   },
   {
     name: 'index-not-written-at-shutdown',

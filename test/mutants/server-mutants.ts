@@ -160,24 +160,19 @@ export const serverMutants: readonly Mutant[] = [
     name: 'format-raised-after-the-rows',
     origin: 'rows of a new format are committed while FORMAT still admits an older release',
     edits: [
+      server('member/member-storage', '    await place.raiseFormat();\n', ''),
       server(
-        'upkeep/format-keeper',
-        'await mark.raise();\n        await indexer.raiseFormat();',
-        'await indexer.raiseFormat();\n        await mark.raise();',
+        'member/member-storage',
+        '    const store = openStore(options, backend);\n    backend.wait',
+        '    await place.raiseFormat();\n    const store = openStore(options, backend);\n    backend.wait',
       ),
     ],
     finders: [unit('member/data-format')],
   },
   {
-    name: 'format-not-raised-for-a-snapshot',
-    origin: 'a member installs rows of a new format while its FORMAT admits an older release',
-    edits: [server('member/member-storage', 'if (storedFormat(meta) === 2) await formatMark.raise();', '')],
-    finders: [unit('member/data-format')],
-  },
-  {
-    name: 'downgrade-reported-as-reached',
-    origin: 'a member reports that it is ready for an older release while it has rows of format 2',
-    edits: [server('api/downgrade', 'storage: etcdClusterVersion,', 'storage: enabled ? target : etcdClusterVersion,')],
+    name: 'snapshot-not-converted',
+    origin: 'a member serves a snapshot of an older release as it has come',
+    edits: [server('storage/snapshot/restore', '  await options.convert(backend, commit);\n', '')],
     finders: [unit('member/data-format')],
   },
   {
@@ -238,13 +233,7 @@ export const serverMutants: readonly Mutant[] = [
   {
     name: 'compaction-drops-the-deletion-at-its-revision',
     origin: 'etcd #19179, #18089: a watch that starts at the compacted revision misses a deletion at that revision',
-    edits: [
-      server(
-        'mvcc/compaction',
-        'if (main === target || (isLastOfRevision && version > 0)) return;',
-        'if ((main === target && version > 0) || (isLastOfRevision && version > 0)) return;',
-      ),
-    ],
+    edits: [server('mvcc/compaction-batch', 'change![16] === 1 && main < this.target', 'change![16] === 1 && main <= this.target')],
     finders: [simulated(40)],
   },
   {

@@ -3,6 +3,7 @@ import { VirtualRuntime } from '@conclave/testing';
 import { checkIndex as ownCheck } from '../src/mvcc/check-index.ts';
 import { Compaction } from '../src/mvcc/compaction.ts';
 import { storedWatermark, type Tables } from '../src/mvcc/deferred-rows.ts';
+import { conversionSteps } from '../src/mvcc/format-converter.ts';
 import { isPointer } from '../src/mvcc/head-row.ts';
 import { isTombstone, keyOf } from '../src/mvcc/key-value.ts';
 import { currentRevision, Mvcc } from '../src/mvcc/mvcc.ts';
@@ -58,19 +59,29 @@ export function checkIndex(state: Tables): void {
   };
   // No entry is marked as applied, so the store keeps its writes in memory, and only reads the backend.
   const store = new BufferedStore({ backend: state as Backend, runtime: new VirtualRuntime(), fatal });
+  for (const { rows } of conversionSteps(store, 100)) {
+    for (const { table, key, value } of rows) {
+      if (value === undefined) store.delete(table, key);
+      else store.put(table, key, value);
+    }
+  }
   const mvcc = new Mvcc(store);
   const { index, compactRevision } = mvcc;
   const changes = changesOf(store);
   checkReads(mvcc, changes);
-  for (let steps = 0; !mvcc.compactStep(index.stepRows) || index.isConverting || index.watermark <= mvcc.revision; steps++) {
+  for (let steps = 0; !mvcc.compactStep(index.stepRows) || index.watermark <= mvcc.revision; steps++) {
     if (steps > 1_000 + changes.length) throw new Error('the background work does not end');
     index.writeDeferred();
-    index.convert();
   }
   checkReads(mvcc, changes);
   const live = new Set(liveAt(changes, compactRevision));
   const kept = changes.filter((change) => change.main >= compactRevision || live.has(change));
-  checkRows(store, kept, index.format === 2);
+  checkRows(store, kept);
+}
+
+/** Writes all deferred rows, as the indexer does before a compaction. */
+export function writeDeferred({ index, revision }: Pick<Mvcc, 'index' | 'revision'>): void {
+  while (index.watermark <= revision) index.writeDeferred();
 }
 
 function changesOf(state: Tables): Change[] {
@@ -104,11 +115,11 @@ function checkReads(mvcc: Mvcc, changes: readonly Change[]): void {
 }
 
 /** Checks that the tables have the rows of these changes, and no others. */
-function checkRows(store: Tables, kept: readonly Change[], hasPointers: boolean): void {
+function checkRows(store: Tables, kept: readonly Change[]): void {
   const live = liveAt(kept, Number.POSITIVE_INFINITY);
   const past = new Map(kept.map(({ key, kv, main, sub }) => [hex(pastKey(key, main)), hex(pastValue(sub, isTombstone(kv)))]));
   // A key that was deleted and put in one revision may keep the row of that deletion, which its row of `head` hides.
-  const hidden = new Set(hasPointers ? live.map(({ key, main }) => hex(pastKey(key, main))) : []);
+  const hidden = new Set(live.map(({ key, main }) => hex(pastKey(key, main))));
   const rowsOf = (table: Table) => Array.from(store.scan(table, noBytes, undefined), ({ key, value }) => ({ row: hex(key), value }));
   compare(
     'log',
@@ -118,7 +129,7 @@ function checkRows(store: Tables, kept: readonly Change[], hasPointers: boolean)
   compare(
     'head',
     Array.from(store.scan('head', noBytes, undefined), ({ key, value }) => `${hex(key)} ${isPointer(value)}`),
-    live.map(({ key }) => `${hex(key)} ${hasPointers}`),
+    live.map(({ key }) => `${hex(key)} true`),
   );
   compare(
     'past',

@@ -42,7 +42,7 @@ export class WatchedMember {
   async start(bounds: Partial<StoreBounds> = {}, options: ServerOptions = {}, settleMs = 1_000): Promise<void> {
     const { dataDir, storage } = this.world.onDisk('a');
     await this.world.start(['a'], () => ({ ...options, dataDir: dataDir!, storage: { ...storage, backend: () => this.backend, bounds } }));
-    // The cluster version, and with it format 2, follows the start.
+    // The cluster version follows the start.
     await this.advance(settleMs);
   }
 

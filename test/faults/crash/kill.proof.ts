@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { watch } from 'node:fs';
 import { join } from 'node:path';
 import { type Client, connect, isConclaveError, prefix, put } from '@conclave/sdk';
@@ -11,7 +12,7 @@ import { checkStoredIndex, smallBounds } from './stored-index.ts';
 const rounds = proofSize(25, 200);
 const writers = 8;
 /** Keys that only make a conversion take many steps. */
-const ballastKeys = 400;
+const ballastKeys = 2_000;
 /** Names that appear in the folder of the state when a defragmentation begins, and when it replaces the files. */
 const moments = ['defragment', 'data.mdb', 'lock.mdb'];
 
@@ -55,9 +56,7 @@ describe('a server that is killed under load', () => {
       await checkStoredIndex(server.dataDir, crossings);
       if (round % 5 === 0) {
         await returnToFormat1(server.dataDir, 'crash');
-        await server.restart();
-        await new Promise((resolve) => setTimeout(resolve, (round * 53) % 100));
-        await server.kill();
+        await killInConversion(server, 20 + ((round * 53) % 80));
         await checkStoredIndex(server.dataDir, crossings);
       }
       const startedAt = performance.now();
@@ -75,6 +74,18 @@ describe('a server that is killed under load', () => {
     expect(acknowledgements).toBeGreaterThan(rounds * 20);
   });
 });
+
+/** Starts a server with data of format 1, and kills it so long after its conversion has begun. */
+async function killInConversion(server: RunningProcess, delayMs: number): Promise<void> {
+  const watcher = watch(join(server.dataDir, 'FORMAT'));
+  const raised = once(watcher, 'change');
+  // The start fails if the kill comes first.
+  const starting = server.restart().catch(() => undefined);
+  await within('FORMAT is raised', raised, 60_000).finally(() => watcher.close());
+  await new Promise((resolve) => setTimeout(resolve, delayMs));
+  await server.kill();
+  await starting;
+}
 
 /** Starts a compaction, and resolves at some moment of it. */
 async function beginCompaction(client: Client, round: number): Promise<void> {

@@ -1,3 +1,6 @@
+import { once } from 'node:events';
+import { watch } from 'node:fs';
+import { join } from 'node:path';
 import { KV, Maintenance } from '@conclave/protocol';
 import { type RawClient, within } from '@conclave/testkit';
 import type { Crossings } from '../../../packages/server/test/index-check.ts';
@@ -8,7 +11,7 @@ import { type Bounds, Ledger } from './ledger.ts';
 import { RecycledSegments, type Subject } from './subject.ts';
 
 /** Activity during which the power was cut. */
-export type Phase = 'first start' | 'load' | 'restart' | 'after a kill';
+export type Phase = 'first start' | 'conversion' | 'load' | 'restart' | 'after a kill';
 
 interface Image {
   readonly path: string;
@@ -136,7 +139,7 @@ export class Lane implements AsyncDisposable {
   async #load(images: Image[]): Promise<void> {
     if (this.#lives % 2 === 0) {
       await this.#writeBallast();
-      await this.#subject.convertAgain?.();
+      await this.#cutInConversion(images);
     }
     const clients = this.#subject.clients();
     const load = this.#ledger.write(clients);
@@ -157,6 +160,19 @@ export class Lane implements AsyncDisposable {
     await this.#subject.kill();
     await within('the writers end after the kill', Promise.all([load, ...defragmenting]), 60_000);
     for (const { connection } of clients) connection.close();
+  }
+
+  /** Restarts a single server on its data in format 1, with a power cut shortly after it has raised FORMAT. */
+  async #cutInConversion(images: Image[]): Promise<void> {
+    if (this.#subject.returnToFormat1 === undefined) return;
+    await this.#subject.returnToFormat1();
+    const watcher = watch(join(this.#subject.dataDirs[0]!, 'FORMAT'));
+    const raised = once(watcher, 'change');
+    const starting = this.#start();
+    await Promise.race([raised, starting]).finally(() => watcher.close());
+    await pause(Math.random() * 100);
+    images.push(await this.#cut('conversion'));
+    await starting;
   }
 
   /** Defragments a member again and again, until it is killed. */

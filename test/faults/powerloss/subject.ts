@@ -19,8 +19,8 @@ export interface Subject extends AsyncDisposable {
   /** Starts on the current data. Resolves when all members serve. */
   start(): Promise<void>;
   kill(): Promise<void>;
-  /** Restarts on the same data in format 1, so that a conversion begins. Only a single server can. */
-  convertAgain?(): Promise<void>;
+  /** Kills the server, and returns its data to format 1, so that the next start converts it. Only a single server can. */
+  returnToFormat1?(): Promise<void>;
   /** Starts a disturbance that leads to snapshot transfers under load. Returns before it ends. */
   disturb(): void;
   /** True if a member has received a snapshot. */
@@ -56,10 +56,9 @@ export class LoneServer implements Subject {
     await this.#server?.kill();
   }
 
-  async convertAgain(): Promise<void> {
+  async returnToFormat1(): Promise<void> {
     await this.kill();
     await returnToFormat1(this.dataDirs[0]!, 'powerloss');
-    await this.start();
   }
 
   readonly hasInstalled = false;

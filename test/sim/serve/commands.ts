@@ -78,7 +78,7 @@ async function writeMember(
   for (const member of founders.members) members.add(member);
   members.setClusterVersion({ version: '0.1.0', entryVersion: 4 });
   applier.applyEmpty(1, 1);
-  await importState(database, storage.store, { index: 1, compactRevision: revision, auth, format: 2 });
+  await importState(database, storage.store, { index: 1, compactRevision: revision, auth });
   await storage.store.flush();
   await storage.log.close();
   await storage.close();

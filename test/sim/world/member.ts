@@ -2,7 +2,10 @@ import { type ConclaveServer, MemberRemovedError, startServer } from '@conclave/
 import type { PeerNetwork } from '@conclave/server/internal';
 import type { Random } from '@conclave/testing';
 import { type DiskOperation, Machine, SimulatedBackend, SimulatedDisk } from '@conclave/testing/simulation';
-import { storedFormat } from '../../../packages/server/src/mvcc/format-converter.ts';
+import { storedWatermark } from '../../../packages/server/src/mvcc/deferred-rows.ts';
+import type { Backend } from '../../../packages/server/src/storage/backend/backend.ts';
+import { restorationUnderWay } from '../../../packages/server/src/storage/snapshot/restore.ts';
+import { changesToFormat1 } from '../../../packages/server/test/format-1.ts';
 import type { Findings } from '../checks/findings.ts';
 import { IndexWatch } from '../faults/index-watch.ts';
 import { between, type Plan, randomOf } from '../plan.ts';
@@ -49,6 +52,8 @@ export class Member {
   /** Stands for the file FORMAT. */
   #format = 1;
   #release: 'old' | 'new';
+  /** Set if the last process was of the old release. */
+  #hasRunOld = false;
   #isWanted = false;
   #hasDiskFault = false;
   #restartAt = 0;
@@ -190,9 +195,11 @@ export class Member {
     const runtime = this.machine.boot();
     const isCurrent = (): boolean => this.machine.process === runtime;
     this.state.crash();
-    const setFormat = async (format: number): Promise<void> => {
+    if (this.#hasRunOld) this.#returnToFormat1();
+    this.#hasRunOld = this.#release === 'old';
+    const raiseFormat = async (): Promise<void> => {
       this.#checkFormat();
-      if (isCurrent()) this.#format = format;
+      if (isCurrent()) this.#format = 2;
       this.#checkFormat();
     };
     startServer({
@@ -204,7 +211,7 @@ export class Member {
       initialCluster: this.#membership.initialCluster,
       initialClusterState: this.#membership.state,
       dataDir: '/data',
-      storage: { disk: this.disk.mount(), backend: () => this.state.mount(), setFormat, ...this.#plan.storage },
+      storage: { disk: this.disk.mount(), backend: () => this.state.mount(), raiseFormat, ...this.#plan.storage },
       ...this.#plan.settings,
       autoCompactionRetention: `${this.#plan.settings.autoCompactionRetention}ms`,
       ...(quota !== undefined && { quotaBackendBytes: quota }),
@@ -280,8 +287,16 @@ export class Member {
     });
   }
 
+  /** Leaves the state as the old release would have stored it, so that the next start converts it. */
+  #returnToFormat1(): void {
+    const state = this.state.committed as Backend;
+    if (restorationUnderWay(state) !== undefined) return;
+    void state.commit(changesToFormat1(state));
+    this.#format = 1;
+  }
+
   #checkFormat(): void {
-    if (storedFormat(this.state.committed) <= this.#format) return;
+    if (storedWatermark(this.state.committed) === undefined || this.#format === 2) return;
     this.#findings.add('format-too-low', `${this.name} has rows of format 2, and FORMAT would let an older release open them`);
   }
 

@@ -4,6 +4,7 @@ import {
   type AlarmResponse,
   AlarmType,
   etcdApiVersion,
+  etcdClusterVersion,
   type HashKVRequest,
   type HashKVResponse,
   Maintenance,
@@ -16,7 +17,7 @@ import { badDiskMessage } from '../refusal.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { BackupCalls } from './backup-calls.ts';
 import { CallSlicer } from './call-slicer.ts';
-import { serveDowngrade, shownVersions } from './downgrade.ts';
+import { serveDowngrade } from './downgrade.ts';
 import { headerNow } from './header.ts';
 import type { ServedMember } from './member.ts';
 import { propose } from './propose.ts';
@@ -61,7 +62,6 @@ async function serveMoveLeader(member: ServedMember, target: bigint): Promise<An
 function statusOf(member: ServedMember): StatusResponse {
   const { replica, limits } = member;
   const { total, inUse } = member.databaseSize();
-  const { storage, downgradeInfo } = shownVersions(member);
   return {
     header: headerNow(member),
     version: etcdApiVersion,
@@ -73,9 +73,9 @@ function statusOf(member: ServedMember): StatusResponse {
     errors: statusErrors(member),
     dbSizeInUse: inUse,
     isLearner: replica.isLearner,
-    storageVersion: storage,
+    storageVersion: etcdClusterVersion,
     dbSizeQuota: limits.quotaBytes,
-    downgradeInfo,
+    downgradeInfo: { enabled: false, targetVersion: '' },
   };
 }
 

@@ -35,7 +35,7 @@ export function propose<K extends WriteKind>(member: ServedMember, kind: K, body
  * Resolves once this member has applied the cluster version that follows from the members' releases. Right after the last member
  * has started, the leader may not have decided on it yet, or this member may not have applied the decision.
  */
-export async function settleClusterVersion(member: ServedMember): Promise<void> {
+async function settleClusterVersion(member: ServedMember): Promise<void> {
   const version = await afterBarrier(member, () => agreedVersion(member.memberTable));
   // Apply refuses this proposal if the leader's came first, which serves as well.
   if (version !== undefined) await member.replica.propose('clusterVersion', ClusterVersion.encode(version));

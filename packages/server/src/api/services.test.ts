@@ -18,6 +18,7 @@ import {
 import { VirtualRuntime } from '@conclave/testing';
 import { type CallEnd, type CallOptions, type ClientStream, loopback, type Routes, StatusError, type StreamReceiver } from '@conclave/wire';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { writeDeferred } from '../../test/index-check.ts';
 import { type Applied, Applier } from '../apply/apply.ts';
 import { entryVersion } from '../apply/entry.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
@@ -477,7 +478,7 @@ describe('KV', () => {
       for (let n = 0; n < 100; n++) await world.put(`k${String(n).padStart(3, '0')}`, 'x'.repeat(n < 50 ? 10 : 300));
       const { end, parts } = await chunks(all);
       expect(end.code).toBe(0);
-      expect(parts.map(({ kvs }) => kvs.length)).toEqual([10, 20, 40, 20, 10, 0]);
+      expect(parts.map(({ kvs }) => kvs.length)).toEqual([10, 20, 40, 20, 10]);
       expect(parts.flatMap(({ kvs }) => kvs).map((kv) => text(kv.key))).toEqual(
         Array.from({ length: 100 }, (_, n) => `k${String(n).padStart(3, '0')}`),
       );
@@ -500,6 +501,11 @@ describe('KV', () => {
       expect(caller.received.at(-1)?.rangeResponse?.header?.revision).toBe(41);
     });
 
+    function compactsAway(): boolean {
+      writeDeferred(world.mvcc);
+      return Array.from({ length: 20 }, () => world.mvcc.compactStep(1_000_000)).includes(true);
+    }
+
     test('reads only as fast as its client, and stops when the client cancels', async () => {
       for (let n = 0; n < 100; n++) await world.put(`k${n}`, 'x'.repeat(1500));
       const caller = world.open(rangeStream);
@@ -508,7 +514,6 @@ describe('KV', () => {
       await world.runtime.advance(0);
       await world.ask(compact, { revision: await world.put('k0') });
       // Compaction removes no rows that the active read may need.
-      const compactsAway = () => [1, 2, 3, 4].some(() => world.mvcc.compactStep(1_000_000));
       expect(compactsAway()).toBe(false);
       caller.stream.cancel();
       await world.runtime.advance(0);
@@ -522,7 +527,7 @@ describe('KV', () => {
       caller.stream.write(rangeStream.input.encode(all));
       await world.runtime.advance(2_000);
       await world.ask(compact, { revision: await world.put('k0') });
-      expect([1, 2, 3, 4].some(() => world.mvcc.compactStep(1_000_000))).toBe(true);
+      expect(compactsAway()).toBe(true);
       caller.stream.resume();
       await world.runtime.runUntil(() => caller.end !== undefined);
       expect(`${caller.end?.code} ${caller.end?.message}`).toBe('11 etcdserver: mvcc: required revision has been compacted');

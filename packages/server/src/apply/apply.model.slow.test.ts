@@ -493,7 +493,6 @@ const command = fc.oneof(
   { weight: 4, arbitrary: range.map((r) => ({ do: 'range' as const, r })) },
   { weight: 1, arbitrary: fc.integer({ min: -12, max: 1 }).map((offset) => ({ do: 'events' as const, offset })) },
   { weight: 3, arbitrary: fc.integer({ min: 1, max: 3 }).map((rows) => ({ do: 'compactStep' as const, rows })) },
-  { weight: 1, arbitrary: fc.constant({ do: 'format' as const }) },
   { weight: 2, arbitrary: fc.constant({ do: 'indexStep' as const }) },
   {
     weight: 1,
@@ -565,8 +564,6 @@ class Run {
       case 'compactStep':
         this.member.applier.compactStep(command.rows);
         return;
-      case 'format':
-        return this.member.applier.maintain(() => this.member.mvcc.index.raiseFormat(revision));
       case 'indexStep':
         return this.#indexStep();
       case 'flush':
@@ -614,10 +611,7 @@ class Run {
 
   #indexStep(): void {
     const { applier, mvcc } = this.member;
-    applier.maintain(() => {
-      mvcc.index.writeDeferred();
-      mvcc.index.convert();
-    });
+    applier.maintain(() => mvcc.index.writeDeferred());
   }
 
   #checkEvents(start: number): void {
@@ -664,7 +658,7 @@ class Run {
   async #checkCompacted(): Promise<void> {
     const hash = await this.other.mvcc.hashKv(0, patient);
     const { index } = this.member.mvcc;
-    while (!this.member.applier.compactStep(2) || index.isConverting || index.watermark <= this.model.revision) this.#indexStep();
+    while (!this.member.applier.compactStep(2) || index.watermark <= this.model.revision) this.#indexStep();
     expect(await this.member.mvcc.hashKv(0, patient)).toEqual(hash);
     const start = Math.max(0, this.model.compacted);
     const later = this.model.events.slice(start).flat().length;

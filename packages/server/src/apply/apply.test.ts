@@ -13,6 +13,7 @@ import {
 import type { Runtime } from '@conclave/wire';
 import { beforeEach, describe, expect, it } from 'vitest';
 import { type Decoded, decoded, joined } from '../../test/decoded-result.ts';
+import { writeDeferred } from '../../test/index-check.ts';
 import { encodeCheckpoint } from '../lease/checkpoint.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { MemberTable } from '../membership/member-table.ts';
@@ -149,6 +150,7 @@ describe('a txn', () => {
     const old = (): Decoded => txn({ success: [rangeOf('a', { revision: 2 }), putOf('b')] });
     const at = (): Decoded => txn({ success: [rangeOf('a', { revision: 3 })] });
     const before = [old(), at()];
+    applier.maintain(() => writeDeferred(mvcc));
     while (!applier.compactStep(1));
     expect(before[0]).toMatchObject(isCompacted);
     expect(before[1]).toMatchObject({ response: { responses: [{ responseRange: { kvs: [{ value: bytes('2') }] } }] } });
@@ -204,6 +206,7 @@ describe('a read-only txn', () => {
       nextSlice: async () => {
         put('k100', '2');
         compact(mvcc.revision);
+        applier.maintain(() => writeDeferred(mvcc));
         applier.compactStep(1000);
       },
     });

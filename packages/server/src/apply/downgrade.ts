@@ -1,18 +1,18 @@
 import { type ClusterVersion, StatusCode } from '@conclave/protocol';
 import { StatusError } from '@conclave/wire';
 import { readAuthState } from '../auth/auth-rows.ts';
-import { isDowngrading, marked } from '../membership/downgrade-mark.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
 import { logKey } from '../mvcc/row.ts';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
-import { lastFormat1Version } from './entry.ts';
 
 export type DowngradeKind = 'downgrade' | 'formatDowngrade';
 
 /** Entry version that each kind of downgrade leads to. {@link obstacleIn} lists what the releases of version 2 lack. */
-const targets: Readonly<Record<DowngradeKind, number>> = { downgrade: 2, formatDowngrade: lastFormat1Version };
+const targets: Readonly<Record<DowngradeKind, number>> = { downgrade: 2, formatDowngrade: 3 };
+/** Ends the `serverVersion` of a member during a downgrade. A member of this release removes it by publishing its own version. */
+const mark = '+downgrade';
 
 /**
  * Returns the cluster version after a downgrade, if the older release could run this cluster.
@@ -23,7 +23,7 @@ const targets: Readonly<Record<DowngradeKind, number>> = { downgrade: 2, formatD
 function checkDowngrade(store: Store, members: MemberTable, kind: DowngradeKind): ClusterVersion {
   const targetEntryVersion = targets[kind];
   const current = members.clusterVersion;
-  if (isDowngrading(members)) throw refusal('downgrade-in-progress');
+  if (members.list().some(({ serverVersion }) => serverVersion.endsWith(mark))) throw refusal('downgrade-in-progress');
   if (current === undefined) throw refusal('cluster-version-unavailable');
   if (current.entryVersion <= targetEntryVersion) throw refusal('not-capable');
   const obstacle = kind === 'downgrade' ? obstacleIn(store, members) : undefined;
@@ -32,14 +32,14 @@ function checkDowngrade(store: Store, members: MemberTable, kind: DowngradeKind)
 }
 
 /**
- * Applies a downgrade, which only 0.8.0 and earlier propose. Lowers the cluster version, and that of every member, so that no leader
- * raises it again.
+ * Applies a downgrade, which only 0.8.0 and earlier propose. Lowers the cluster version, and that of every member.
  *
  * @throws as {@link checkDowngrade}
  */
 export function enableDowngrade(store: Store, members: MemberTable, kind: DowngradeKind): void {
   members.setClusterVersion(checkDowngrade(store, members, kind));
-  for (const member of members.list()) members.change(member.id, marked(member, targets[kind]));
+  for (const { id, serverVersion } of members.list())
+    members.change(id, { entryVersion: targets[kind], serverVersion: serverVersion + mark });
 }
 
 function obstacleIn(store: Store, members: MemberTable): string | undefined {

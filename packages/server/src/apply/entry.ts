@@ -71,14 +71,6 @@ export const entryVersion = 4;
 /** Entry version that may be proposed before the members have decided on a cluster version. */
 export const firstEntryVersion = 1;
 
-/** Highest entry version whose releases know only data format 1. */
-export const lastFormat1Version = 3;
-
-/** Returns the data format of a cluster whose members all support this entry version. */
-export function formatAt(version: number): 1 | 2 {
-  return version > lastFormat1Version ? 2 : 1;
-}
-
 /** Returns the entry version that introduced a kind. */
 export function versionOf(kind: RequestKind): number {
   return kinds[kind].since;

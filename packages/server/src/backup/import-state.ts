@@ -1,10 +1,11 @@
 import { type AuthState, authRows, encodeRevision, namedKey } from '../auth/auth-rows.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { Compaction } from '../mvcc/compaction.ts';
-import type { DataFormat } from '../mvcc/format-converter.ts';
 import { KeyIndex } from '../mvcc/key-index.ts';
 import { encodeKv, encodeTombstone, keyOf } from '../mvcc/key-value.ts';
 import { neverCompacted, Revisions } from '../mvcc/revisions.ts';
+import { logKey } from '../mvcc/row.ts';
+import { watermarkKey } from '../storage/backend/backend.ts';
 import type { Store } from '../storage/backend/store.ts';
 import type { EtcdDatabase, HistoryRow } from './etcd-database.ts';
 
@@ -14,25 +15,23 @@ export interface ImportOptions {
   /** If it is above the last row of history, it also becomes the current revision. */
   readonly compactRevision: number;
   readonly auth: AuthState;
-  /** Default: 1. */
-  readonly format?: DataFormat;
 }
 
 /** Writes history, leases, users and roles into a store that has none. Resolves when they are durable. */
 export async function importState(database: EtcdDatabase, store: Store, options: ImportOptions): Promise<void> {
-  const { index, compactRevision, auth, format = 1 } = options;
+  const { index, compactRevision, auth } = options;
   const endBatch = async (): Promise<void> => {
     store.applied(index);
     if (store.isFull) await store.flush();
   };
+  // A salvage knows the commits of an unfinished restore by their watermark.
+  store.put('meta', watermarkKey, logKey(0, 0));
   const leases = new LeaseTable(store);
   for await (const batch of database.leases()) {
     for (const { id, ttlSeconds } of batch) leases.grant(id, ttlSeconds);
     await endBatch();
   }
   const keys = new KeyIndex(store);
-  if (format === 2) keys.raiseFormat(0);
-  keys.convert();
   let revision = 0;
   for await (const batch of database.history()) {
     for (const row of batch) {

@@ -1,12 +1,15 @@
 import { DowngradeRequest_DowngradeAction as Action, KV, Maintenance } from '@conclave/protocol';
-import { captureWarnings } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, it } from 'vitest';
 import { beginDowngrade } from '../../test/begin-downgrade.ts';
+import { changesToFormat1 } from '../../test/format-1.ts';
+import { checkIndex, stagesOf } from '../../test/index-check.ts';
 import { VirtualCluster } from '../../test/virtual-cluster.ts';
-import { storedFormat } from '../mvcc/format-converter.ts';
+import { exitCodeOf } from '../cli/exit-code.ts';
+import { hasFormat1, storedWatermark } from '../mvcc/deferred-rows.ts';
 import { isPointer } from '../mvcc/head-row.ts';
-import type { Changes } from '../storage/backend/backend.ts';
+import { type Changes, tables } from '../storage/backend/backend.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { restorationUnderWay } from '../storage/snapshot/restore.ts';
 import type { ServerOptions } from './server-options.ts';
 
 /** A backend with its file FORMAT. Checks after every durable step, and so for a crash at any moment, that FORMAT covers the rows. */
@@ -15,26 +18,48 @@ class MarkedBackend extends MemoryBackend {
   isMarkWritable = true;
   freeBytes = Number.POSITIVE_INFINITY;
   violations = 0;
-  /** Formats of the snapshots that were installed. */
-  readonly installed: number[] = [];
-  #isInstalling = false;
+  /** While it is set, the commits of a conversion wait for it, as on a full disk. */
+  room: Promise<void> | undefined;
+  /** Commits that have left a conversion unfinished. */
+  conversionSteps = 0;
+  /** Makes views show format 1, so that snapshots are those of an older release. */
+  sendsFormat1 = false;
 
   get rowFormat(): number {
-    return [...this.scan('head', new Uint8Array(0), undefined)].some(({ value }) => isPointer(value)) ? 2 : storedFormat(this);
+    const hasPointer = [...this.scan('head', noBytes, undefined)].some(({ value }) => isPointer(value));
+    return hasPointer || storedWatermark(this) !== undefined ? 2 : 1;
   }
 
-  override async commit(changes: Changes): Promise<void> {
-    await super.commit(changes);
+  get rows(): Changes['rows'] {
+    return tables.flatMap((table) => Array.from(this.scan(table, noBytes, undefined), ({ key, value }) => ({ table, key, value })));
+  }
+
+  override async commit({ rows, isReplacement = false }: Changes): Promise<void> {
+    const listed = [...rows];
+    const step = listed.find(({ table, key }) => table === 'meta' && Buffer.from(key).toString() === 'conversion');
+    if (step !== undefined) await this.room;
+    await super.commit({ rows: listed, isReplacement });
+    if (step?.value !== undefined) this.conversionSteps++;
     this.#check();
-    const isInstalling = this.get('meta', Buffer.from('restoration')) !== undefined;
-    if (this.#isInstalling && !isInstalling) this.installed.push(this.rowFormat);
-    this.#isInstalling = isInstalling;
   }
 
-  async setFormat(format: number): Promise<void> {
+  override view(): ReturnType<MemoryBackend['view']> {
+    if (!this.sendsFormat1) return super.view();
+    const older = new MemoryBackend();
+    void older.commit({ rows: this.rows });
+    void older.commit(changesToFormat1(older));
+    return older.view();
+  }
+
+  async returnToFormat1(): Promise<void> {
+    await this.commit(changesToFormat1(this));
+    this.mark = 1;
+  }
+
+  async raiseFormat(): Promise<void> {
     await new Promise<void>((resolve) => world.runtime.timer(20, resolve));
     if (!this.isMarkWritable) throw new Error('the disk fails');
-    this.mark = format;
+    this.mark = 2;
     this.#check();
   }
 
@@ -43,6 +68,7 @@ class MarkedBackend extends MemoryBackend {
   }
 }
 
+const noBytes = new Uint8Array(0);
 const names = ['a', 'b', 'c'];
 const keys = 40;
 const { downgrade, status, hashKv } = Maintenance.methods;
@@ -58,12 +84,12 @@ afterEach(async () => {
   expect(names.map((name) => backends[name]!.violations)).toEqual([0, 0, 0]);
 });
 
-/** The small bounds make a conversion take a step and a commit for each key. */
+/** The small bounds make a conversion take a commit for every four keys. */
 function start(started: readonly string[], entryVersion = 4): Promise<void> {
   return world.start(started, (name): ServerOptions => {
     const { dataDir, storage } = world.onDisk(name);
     const backend = backends[name]!;
-    const ports = { backend: () => backend, setFormat: (format: number) => backend.setFormat(format), freeBytes: () => backend.freeBytes };
+    const ports = { backend: () => backend, raiseFormat: () => backend.raiseFormat(), freeBytes: () => backend.freeBytes };
     const bounds = { flushBytes: 1, generationBytesMax: 1, deferredChanges: 512 };
     return { dataDir: dataDir!, entryVersion, snapshotCatchUpEntries: 1, storage: { ...storage, ...ports, bounds } };
   });
@@ -92,66 +118,85 @@ async function formats(): Promise<string> {
   return names.map((name) => `${backends[name]!.mark}/${backends[name]!.rowFormat}`).join(' ');
 }
 
-describe('an upgrade', () => {
+it('begins in format 2, also in a cluster of an older version', async () => {
+  await start(names, 3);
+  await write();
+  expect(await formats()).toBe('2/2 2/2 2/2');
+  expect(names.map((name) => backends[name]!.conversionSteps)).toEqual([0, 0, 0]);
+});
+
+describe('a member with data of format 1', () => {
+  let backend: MarkedBackend;
   beforeEach(async () => {
-    await start(names, 3);
+    await start(names);
     await write();
-    await restart('a');
-    await restart('b');
-  });
-
-  it('raises the format only when all members run this release', async () => {
-    expect(await formats()).toBe('1/1 1/1 1/1');
-    await restart('c');
-    expect(await formats()).toBe('2/2 2/2 2/2');
-  });
-
-  it('converts no rows while FORMAT cannot be written', async () => {
-    backends['a']!.isMarkWritable = false;
-    await restart('c');
-    expect(await formats()).toBe('1/1 2/2 2/2');
-    backends['a']!.isMarkWritable = true;
-    expect(await formats()).toBe('2/2 2/2 2/2');
-  });
-
-  it('waits for a member without room, which warns once and can return to the older release', async () => {
-    using warnings = captureWarnings();
-    backends['c']!.freeBytes = 10_000;
-    await restart('c');
-    await write();
-    expect(await formats()).toBe('1/1 1/1 1/1');
-    expect(warnings.all).toEqual([
-      { code: 'CONCLAVE_UPGRADE_WAITING', message: expect.stringMatching(/needs \d+ free bytes.* has 10000/) },
-    ]);
-    await restart('c', 3);
-    expect(await formats()).toBe('1/1 1/1 1/1');
-  });
-
-  it('continues by itself once the member has room', async () => {
-    using _warnings = captureWarnings();
-    backends['c']!.freeBytes = 10_000;
-    await restart('c');
-    backends['c']!.freeBytes = 10_000_000;
-    expect(await formats()).toBe('2/2 2/2 2/2');
-  });
-
-  it('leaves FORMAT and the rows of a member that has lost its room since its start, until it has room again', async () => {
-    using warnings = captureWarnings();
-    backends['a']!.freeBytes = 10_000;
-    await restart('c');
-    expect(await formats()).toBe('1/1 2/2 2/2');
-    expect(warnings.codes()).toEqual(['CONCLAVE_UPGRADE_WAITING']);
-    backends['a']!.freeBytes = 10_000_000;
-    expect(await formats()).toBe('2/2 2/2 2/2');
-  });
-
-  it('raises FORMAT of a member before it installs a snapshot of format 2', async () => {
     await world.stop('a');
-    await restart('c');
-    await write();
-    await world.runtime.advance(1000);
+    backend = backends['a']!;
+    await backend.returnToFormat1();
+  });
+
+  it('converts it before it serves', async () => {
     await start(['a']);
-    expect(backends['a']!.installed).toEqual([2]);
+    expect([hasFormat1(backend), stagesOf(backend), backend.conversionSteps]).toEqual([false, [], 9]);
+    checkIndex(backend);
+    expect(await formats()).toBe('2/2 2/2 2/2');
+  });
+
+  it('converts no rows if FORMAT cannot be written', async () => {
+    backend.isMarkWritable = false;
+    await expect(start(['a'])).rejects.toThrow('the disk fails');
+    expect([backend.mark, backend.rowFormat]).toEqual([1, 1]);
+  });
+
+  it('refuses to start without room, names the bytes, and changes nothing', async () => {
+    backend.freeBytes = 10_000;
+    const before = backend.rows;
+    const error = await start(['a']).catch((thrown: unknown) => thrown);
+    const refusal = String(error);
+    expect(exitCodeOf(error)).toBe(5);
+    expect(refusal).toMatch(/needs \d+ free bytes, but the disk has 10000/);
+    expect([backend.mark, backend.rows]).toEqual([1, before]);
+    backend.freeBytes = Number(/needs (\d+)/.exec(refusal)?.[1]);
+    await start(['a']);
+    expect(await formats()).toBe('2/2 2/2 2/2');
+  });
+
+  it('needs no room once it is converted', async () => {
+    await start(['a']);
+    backend.freeBytes = 0;
+    await restart('a');
+    expect(await formats()).toBe('2/2 2/2 2/2');
+  });
+});
+
+describe('a snapshot of format 1', () => {
+  let backend: MarkedBackend;
+  beforeEach(async () => {
+    await start(names);
+    await world.stop('a');
+    backend = backends['a']!;
+    await world.runtime.advance(3000);
+    await write();
+    for (const name of ['b', 'c']) backends[name]!.sendsFormat1 = true;
+    await world.runtime.advance(1000);
+  });
+
+  it('is converted before it is served', async () => {
+    await start(['a']);
+    expect(await formats()).toBe('2/2 2/2 2/2');
+    expect(backend.conversionSteps).toBe(9);
+    checkIndex(backend);
+  });
+
+  it('waits for room on a full disk', async () => {
+    const { promise: room, resolve: makeRoom } = Promise.withResolvers<void>();
+    backend.room = room;
+    void world.runtime.timer(5000, () => {
+      expect([restorationUnderWay(backend) !== undefined, backend.conversionSteps]).toEqual([true, 0]);
+      makeRoom();
+    });
+    await start(['a']);
+    await world.runtime.run(room);
     expect(await formats()).toBe('2/2 2/2 2/2');
   });
 });
@@ -165,37 +210,16 @@ it.each(['3.6', '3.7.0-format1', '0.8.0'])('refuses a downgrade to %s, and says 
   expect((await world.ask('a', status, {})).downgradeInfo?.enabled).toBe(false);
 });
 
-describe.each([
-  { kind: 'downgrade', targetVersion: '3.6.0' },
-  { kind: 'formatDowngrade', targetVersion: '3.7.0-format1' },
-] as const)('a downgrade to $targetVersion that 0.8.0 began', ({ kind, targetVersion }) => {
-  beforeEach(async () => {
+it.each(['downgrade', 'formatDowngrade'] as const)(
+  'ends a %s that 0.8.0 began, because each member publishes its version',
+  async (kind) => {
     await start(names);
     await write();
-    await world.runtime.advance(7000);
-  });
-
-  it('converts nothing, is never reported as reached, and outlasts restarts until it is cancelled', async () => {
     await beginDowngrade(world, kind);
-    await restart('a');
     expect(await formats()).toBe('2/2 2/2 2/2');
     for (const name of names)
-      expect(await world.ask(name, status, {})).toMatchObject({ storageVersion: '3.7.0', downgradeInfo: { enabled: true, targetVersion } });
+      expect(await world.ask(name, status, {})).toMatchObject({ storageVersion: '3.7.0', downgradeInfo: { enabled: false } });
     await world.ask('a', downgrade, { action: Action.CANCEL });
-    expect((await world.ask('a', status, {})).downgradeInfo?.enabled).toBe(false);
-    await world.runtime.advance(7000);
     await expect(restart('a', 3)).rejects.toThrow('this program knows 3');
-    await start(['a']);
-  });
-
-  it('does not keep a snapshot from a member that is behind', async () => {
-    const { follower } = world;
-    await world.stop(follower);
-    await beginDowngrade(world, kind);
-    await write();
-    await world.runtime.advance(7000);
-    await start([follower]);
-    expect(await formats()).toBe('2/2 2/2 2/2');
-    expect(backends[follower]!.installed).toEqual([2]);
-  });
-});
+  },
+);

@@ -6,11 +6,11 @@ import { storedTerm } from '../apply/apply.ts';
 import { confStateFrom, lowestId } from '../membership/member-table.ts';
 import { checkIndex } from '../mvcc/check-index.ts';
 import { Compaction } from '../mvcc/compaction.ts';
-import { type DataFormat, storedFormat } from '../mvcc/format-converter.ts';
+import { convertToFormat2 } from '../mvcc/format-converter.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
 import { inSlices } from '../mvcc/slicer.ts';
 import type { Backend, Changes } from '../storage/backend/backend.ts';
-import { BufferedStore, defaultBounds, durableIndexOf, type StoreBounds } from '../storage/backend/buffered-store.ts';
+import { BufferedStore, durableIndexOf, type StoreBounds, withDefaults } from '../storage/backend/buffered-store.ts';
 import { Inventory } from '../storage/backend/inventory.ts';
 import { loadLmdb } from '../storage/backend/lmdb.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
@@ -19,7 +19,6 @@ import type { Fatal, LocalMemory, Log, RecoveredLog, Snapshots } from '../storag
 import { openDataDir } from '../storage/data-dir.ts';
 import type { Disk } from '../storage/disk.ts';
 import { DiskRoom, type ShortageListener } from '../storage/disk-room.ts';
-import { FormatMark } from '../storage/format-mark.ts';
 import { countStart, StoredLocalMemory } from '../storage/local-memory.ts';
 import { NodeDisk } from '../storage/node-disk.ts';
 import { type Restoration, restorationUnderWay, restoreState, type Summarize } from '../storage/snapshot/restore.ts';
@@ -31,6 +30,7 @@ import { MemoryLog } from '../storage/wal/memory-log.ts';
 import { type OpenedWal, openWal, type RecoveredWal } from '../storage/wal/open.ts';
 import type { Identity } from '../storage/wal/segment.ts';
 import type { SegmentBytes } from '../storage/wal/wal.ts';
+import { checkRoomToConvert, convertAtStart } from './conversion.ts';
 
 export interface MemberStorageOptions {
   readonly runtime: Runtime;
@@ -53,7 +53,7 @@ export interface StoragePorts {
   /** Disk of the log. `dataDir` is then a path on this disk, and is not locked. */
   readonly disk?: Disk;
   /** Stands for the file FORMAT on that disk. */
-  readonly setFormat?: (format: DataFormat) => Promise<void>;
+  readonly raiseFormat?: () => Promise<void>;
   /** Stands for the free space of the file system. */
   readonly freeBytes?: () => number;
   /** Returns the backend to use. `usual` creates the default one. */
@@ -73,9 +73,6 @@ export interface MemberStorage {
   readonly snapshots: Snapshots;
   readonly memory: LocalMemory;
   readonly room: DiskRoom;
-  readonly formatMark: FormatMark;
-  /** Returns the free space of the disk that holds the applied state. */
-  readonly freeBytes: () => number;
   /** Adapts to a change of the members: see {@link MemberStorageOptions.hasPeers}. */
   setHasPeers(hasPeers: boolean): void;
   /** Stops waiting for space on a full disk. A write that waits for it then fails, which ends the member. */
@@ -96,8 +93,7 @@ async function inMemory(options: MemberStorageOptions): Promise<MemberStorage> {
   const identity = await options.founder();
   const { clusterId } = identity;
   const storage = new SnapshotMemory(clusterId);
-  const formatMark = new FormatMark(noFile);
-  const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage, ...snapshotRules(options, formatMark) });
+  const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage, ...snapshotRules(options) });
   return {
     identity,
     log: new MemoryLog(),
@@ -106,8 +102,6 @@ async function inMemory(options: MemberStorageOptions): Promise<MemberStorage> {
     snapshots,
     memory: new StoredLocalMemory(store, incarnation),
     room: new DiskRoom(runtime, 'memory'),
-    formatMark,
-    freeBytes: unlimited,
     setHasPeers: () => undefined,
     giveUpRoom: () => undefined,
     async close() {
@@ -124,7 +118,7 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
   const place =
     ports.disk === undefined
       ? await ownedPlace(path, runtime, options.hasPeers ?? false)
-      : await portPlace(path, ports.disk, ports.setFormat);
+      : await portPlace(path, ports.disk, ports.raiseFormat);
   const fatal: Fatal = (cause) => {
     place.poison();
     return options.fatal(cause);
@@ -145,6 +139,7 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
     const inventory = ports.disk === undefined ? await withProgress(runtime, 'checking the database', reading) : undefined;
     const backend = openBackend(options, () => new ShrinkableBackend({ path: place.statePath, runtime, onShortage }, inventory));
     opened = backend;
+    if (restorationUnderWay(backend) === undefined) checkRoomToConvert(backend, path, ports.freeBytes ?? place.freeBytes);
     // The first commit writes sums, which vouch for the rows from then on.
     if (inventory?.lacksSums && restorationUnderWay(backend) === undefined)
       await withProgress(runtime, 'checking the history of an older release, at this start only', indexCheckOf(backend));
@@ -194,18 +189,18 @@ async function openInPlace(options: MemberStorageOptions, place: Place, backend:
   try {
     const { identity, snapshot } = recovered;
     const { clusterId } = identity;
-    const formatMark = new FormatMark(place.setFormat);
-    const rules = snapshotRules(options, formatMark);
+    const rules = snapshotRules(options);
     const files = await SnapshotFiles.open(disk, snapshotPath, clusterId, appliedIndex, snapshot);
     if (restoration !== undefined) checkRestorable(restoration, snapshot, files);
+    // At every start, because a number that was only read may be in the page cache alone.
+    await place.raiseFormat();
     if (snapshot !== undefined) {
       runtime.log.warn({ index: snapshot.index }, 'restoring a snapshot that was received before the last shutdown');
       const commit = (changes: Changes): Promise<void> => backend.commit(changes);
       await restoreState({ storage: files, point: snapshot, clusterId, backend, commit, ...rules });
       await files.removeUpTo(snapshot.index);
     }
-    // An older release may have installed a snapshot before it found that it cannot run it.
-    if (storedFormat(backend) === 2) await formatMark.raise();
+    await convertAtStart(runtime, backend, convertedRowsOf(options.ports));
     const store = openStore(options, backend);
     backend.waitForRoom?.(true);
     const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage: files, ...rules });
@@ -217,14 +212,9 @@ async function openInPlace(options: MemberStorageOptions, place: Place, backend:
       snapshots,
       memory: new StoredLocalMemory(store, incarnation),
       room,
-      formatMark,
-      freeBytes: options.ports.freeBytes ?? place.freeBytes,
       setHasPeers: (hasPeers) => place.setHasPeers(hasPeers),
       giveUpRoom: () => backend.waitForRoom?.(false),
-      async close() {
-        await snapshots.close().finally(() => store.close());
-        await formatMark.idle();
-      },
+      close: () => snapshots.close().finally(() => store.close()),
     };
   } catch (error) {
     await wal.close();
@@ -241,23 +231,23 @@ function checkRestorable({ index, from }: Restoration, snapshot: RecoveredWal['s
   throw new SnapshotCorruptionError(files.describe({ index, term: 0 }), 0, index, reason);
 }
 
-function snapshotRules(
-  { ports, runtime }: MemberStorageOptions,
-  formatMark: FormatMark,
-): Pick<StateSnapshotsOptions, 'summarize' | 'batchBytes' | 'beforeInstall' | 'checkRows'> {
+function snapshotRules({
+  ports,
+  runtime,
+}: MemberStorageOptions): Pick<StateSnapshotsOptions, 'summarize' | 'batchBytes' | 'convert' | 'checkRows'> {
   return {
     summarize,
     checkRows: (state) => inTurns(runtime, checkIndex(state)),
     // As many as apply commits at a time.
-    batchBytes: ports.bounds?.flushBytes ?? defaultBounds.flushBytes,
-    async beforeInstall(meta) {
-      if (storedFormat(meta) === 2) await formatMark.raise();
-    },
+    batchBytes: withDefaults(ports.bounds).flushBytes,
+    convert: (state, commit) => convertToFormat2(state, commit, convertedRowsOf(ports)),
   };
 }
 
-const noFile = (): Promise<void> => Promise.resolve();
-const unlimited = (): number => Number.POSITIVE_INFINITY;
+/** Returns the number of keys that a conversion commits at a time: 2,048 by default. */
+function convertedRowsOf({ bounds }: StoragePorts): number {
+  return Math.ceil(withDefaults(bounds).deferredChanges / 128);
+}
 
 const summarize: Summarize = (state) => ({
   term: storedTerm(state),
@@ -273,7 +263,7 @@ interface Place {
   readonly statePath: string;
   readonly snapshotPath: string;
   setHasPeers(hasPeers: boolean): void;
-  readonly setFormat: (format: DataFormat) => Promise<void>;
+  readonly raiseFormat: () => Promise<void>;
   readonly freeBytes: () => number;
   poison(): void;
   close(): Promise<void>;
@@ -288,7 +278,7 @@ async function ownedPlace(path: string, runtime: Runtime, hasPeers: boolean): Pr
     statePath: dataDir.statePath,
     snapshotPath: dataDir.snapshotPath,
     setHasPeers: (now) => disk.setFlush(flushMode(now)),
-    setFormat: (format) => dataDir.setFormat(format),
+    raiseFormat: () => dataDir.raiseFormat(),
     freeBytes() {
       const { bavail, bsize } = statfsSync(dataDir.statePath);
       return bavail * bsize;
@@ -307,7 +297,7 @@ function flushMode(hasPeers: boolean): 'inline' | 'worker' {
 }
 
 /** Opens a directory on the disk of a test. */
-async function portPlace(path: string, disk: Disk, setFormat: Place['setFormat'] = noFile): Promise<Place> {
+async function portPlace(path: string, disk: Disk, raiseFormat = (): Promise<void> => Promise.resolve()): Promise<Place> {
   await disk.makeDir(path);
   // Otherwise a power failure could remove the directory with all its files.
   await disk.syncDir(dirname(path));
@@ -317,8 +307,8 @@ async function portPlace(path: string, disk: Disk, setFormat: Place['setFormat']
     statePath: join(path, 'state'),
     snapshotPath: join(path, 'snap'),
     setHasPeers: () => undefined,
-    setFormat,
-    freeBytes: unlimited,
+    raiseFormat,
+    freeBytes: () => Number.POSITIVE_INFINITY,
     poison: () => undefined,
     close: () => Promise.resolve(),
   };

@@ -16,8 +16,8 @@ export async function publishAttributes(
   failed: Promise<never>,
 ): Promise<void> {
   const retries = new RetryLog(runtime, 'could not publish the member; retrying');
-  for (let due = versionKeeper.duePublication(attributes); due !== undefined; due = versionKeeper.duePublication(attributes)) {
-    const body = MemberPublication.encode(due);
+  const body = MemberPublication.encode(attributes);
+  while (!versionKeeper.isPublished(attributes)) {
     const error = await Promise.race([failed, replica.propose('memberPublish', body).then(() => undefined, String)]);
     if (error === undefined) continue;
     // Before logging: if the member has failed, this throws.

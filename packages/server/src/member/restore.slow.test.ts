@@ -97,9 +97,6 @@ test('restores from the data dir of a killed member, with the writes that only i
   const dataDir = join(dir.path, 'rescued');
   await using old = await startServer({ dataDir: running, storage: { bounds: { flushDelayMs: 3_600_000 } } });
   await using writer = await clientOf(old);
-  // A new member commits once, when it raises its format.
-  const isRaised = (): boolean => readFileSync(join(running, 'member', 'state', 'data.mdb')).includes('indexedRevision');
-  await expect.poll(isRaised, { timeout: 20_000 }).toBe(true);
   const lease = await writer.lease.grant({ ttlSeconds: 600 });
   await writer.put('leased', 'in the log', { lease });
   await writer.cluster.addLearner(['http://m2:2380']);

@@ -203,8 +203,8 @@ export function revisionOf({ lastRevision, compactRevision }: DatabaseSummary): 
 const start = { index: 1, term: 1 } as const;
 
 /**
- * A restored cluster begins at this version, so that users can log in before all members have started, and so that the data has
- * format 2 from the start. It also keeps out older releases.
+ * A restored cluster begins at this version, so that users can log in before all members have started. It also
+ * keeps out older releases.
  */
 const restoredVersion = { version: '0.1.0', entryVersion: 4 } as const;
 
@@ -249,20 +249,16 @@ async function writeMember(
   }
   const compactRevision = bumpRevision > 0 ? revision : summary.compactRevision;
   const identity = { ...founders.identity, clusterId: restoredClusterIdOf(founders.identity.clusterId, summary.hash, revision) };
-  const sizeBytes = await withStorage(
-    { runtime, dataDir, founder: () => Promise.resolve(identity) },
-    async ({ store, log, formatMark }) => {
-      await formatMark.raise();
-      const hardState = { term: start.term, vote: noMember, commit: start.index };
-      await new Promise<void>((resolve) => log.append({ snapshot: start, entries: [], hardState }, resolve));
-      const { members, applier } = new StoppedMember(store);
-      for (const member of founders.members) members.add(member);
-      members.setClusterVersion(restoredVersion);
-      applier.applyEmpty(start.index, start.term);
-      await importState(database, store, { index: start.index, compactRevision, auth, format: 2 });
-      await store.flush();
-      return store.size().inUse;
-    },
-  );
+  const sizeBytes = await withStorage({ runtime, dataDir, founder: () => Promise.resolve(identity) }, async ({ store, log }) => {
+    const hardState = { term: start.term, vote: noMember, commit: start.index };
+    await new Promise<void>((resolve) => log.append({ snapshot: start, entries: [], hardState }, resolve));
+    const { members, applier } = new StoppedMember(store);
+    for (const member of founders.members) members.add(member);
+    members.setClusterVersion(restoredVersion);
+    applier.applyEmpty(start.index, start.term);
+    await importState(database, store, { index: start.index, compactRevision, auth });
+    await store.flush();
+    return store.size().inUse;
+  });
   return { ...identity, revision, sizeBytes, neededQuotaBytes: (Math.ceil((2 * sizeBytes) / mib) + 1) * mib };
 }

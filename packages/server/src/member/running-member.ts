@@ -27,7 +27,6 @@ import { AutoCompactor } from '../upkeep/auto-compactor.ts';
 import { Compactor } from '../upkeep/compactor.ts';
 import { CorruptionCheck } from '../upkeep/corruption-check.ts';
 import { Defragmenter } from '../upkeep/defragmenter.ts';
-import { FormatKeeper } from '../upkeep/format-keeper.ts';
 import { HistoryTrimmer } from '../upkeep/history-trimmer.ts';
 import { Indexer } from '../upkeep/indexer.ts';
 import { InheritedHistory } from '../upkeep/inherited-history.ts';
@@ -112,8 +111,6 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   room.waitWhile(() => isNeeded(members, memberId, isConnected));
   members.listen(tellPeers);
   tellPeers();
-  const { formatMark: mark, freeBytes } = storage;
-  const formatKeeper = new FormatKeeper({ runtime, members, index: mvcc.index, indexer, mark, usedBytes, freeBytes });
   const replica = new Replica<Applied>({
     runtime,
     id: memberId,
@@ -161,13 +158,11 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   });
   applier.onCompaction(() => compactor.wake());
   compactor.wake();
-  indexer.start({
-    defragment: () => (store.canDefragment ? defragmenter.run() : Promise.resolve()),
-  });
+  indexer.start();
   const scrubber = new Scrubber({ runtime, store, fatal });
   const intervalMs = settings.corruptCheckMs;
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, scrubber, intervalMs });
-  const versionKeeper = new VersionKeeper({ runtime, members, formatKeeper, replica });
+  const versionKeeper = new VersionKeeper({ runtime, members, replica });
   const budgetBytes = options.isInMemory ? Math.min(quotaBytes, heapShare * getHeapStatistics().heap_size_limit) : quotaBytes;
   const startTrimmer = (): HistoryTrimmer => {
     const inherited = new InheritedHistory({ store, applier, members, mvcc });
@@ -176,7 +171,6 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   const jobs = [
     passwords,
     { stop: () => tokens.stop?.() },
-    formatKeeper,
     indexer,
     compactor,
     defragmenter,

@@ -5,7 +5,9 @@ import { RawClient, ScratchDir } from '@conclave/testkit';
 import { silentLog, systemRuntime } from '@conclave/wire';
 import { open } from 'lmdb';
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { changesToFormat1 } from '../../test/format-1.ts';
 import { runBackupCommand } from '../cli/backup-commands.ts';
+import { LmdbBackend } from '../storage/backend/lmdb.ts';
 import { restoreBackup } from './restore.ts';
 import { salvage } from './salvage.ts';
 import { startServer } from './server.ts';
@@ -25,8 +27,8 @@ const pair = (key: string, value: string) => ({ key: bytes(key), value: bytes(va
 const databaseOf = (dataDir: string): string => join(dataDir, 'member', 'state', 'data.mdb');
 let copies = 0;
 
-async function serving<T>(dataDir: string, use: (call: Call) => Promise<T>, entryVersion = 4): Promise<T> {
-  await using server = await startServer({ dataDir, entryVersion, bcryptCost: 4, storage: { bounds: { flushDelayMs: 600_000 } } });
+async function serving<T>(dataDir: string, use: (call: Call) => Promise<T>): Promise<T> {
+  await using server = await startServer({ dataDir, bcryptCost: 4, storage: { bounds: { flushDelayMs: 600_000 } } });
   const client = new RawClient(server.transport(server.name));
   const call: Call = async (method, request, token) => {
     const { response, message } = await client.unary(method, request, token === undefined ? {} : { metadata: { token } });
@@ -35,25 +37,21 @@ async function serving<T>(dataDir: string, use: (call: Call) => Promise<T>, entr
   return await use(call).finally(() => client.connection.close());
 }
 
-async function fill(dataDir: string, entryVersion?: number): Promise<void> {
-  await serving(
-    dataDir,
-    async (call) => {
-      await call(KV.methods.put, pair('banner', 'outdated'));
-      await call(KV.methods.put, pair('banner', 'current'));
-      await call(KV.methods.put, pair('price', 'twelve'));
-      await call(KV.methods.put, pair('gone', 'deleted'));
-      await call(KV.methods.deleteRange, { key: bytes('gone') });
-      await call(Lease.methods.leaseGrant, { id: 1n, ttl: 10_000 });
-      await call(KV.methods.put, { ...pair('lock', 'holder'), lease: 1n });
-      await call(KV.methods.txn, {
-        success: Array.from({ length: fillers }, (_, at) => ({ requestPut: pair(`~${at}`, '.'.repeat(200)) })),
-      });
-    },
-    entryVersion,
-  );
+async function fill(dataDir: string): Promise<void> {
+  await serving(dataDir, async (call) => {
+    await call(KV.methods.put, pair('banner', 'outdated'));
+    await call(KV.methods.put, pair('banner', 'current'));
+    await call(KV.methods.put, pair('price', 'twelve'));
+    await call(KV.methods.put, pair('gone', 'deleted'));
+    await call(KV.methods.deleteRange, { key: bytes('gone') });
+    await call(Lease.methods.leaseGrant, { id: 1n, ttl: 10_000 });
+    await call(KV.methods.put, { ...pair('lock', 'holder'), lease: 1n });
+    await call(KV.methods.txn, {
+      success: Array.from({ length: fillers }, (_, at) => ({ requestPut: pair(`~${at}`, '.'.repeat(200)) })),
+    });
+  });
   // A second start releases the log, from which a salvage could take the values too.
-  await serving(dataDir, (call) => call(KV.methods.put, pair('last', 'stored')), entryVersion);
+  await serving(dataDir, (call) => call(KV.methods.put, pair('last', 'stored')));
 }
 
 beforeAll(async () => {
@@ -145,8 +143,10 @@ test('keeps keys and users of a database without sums, and doubts any key', asyn
 
 test('salvages data of format 1', async () => {
   const older = join(dir.path, 'older');
-  await fill(older, 3);
-  expect(readFileSync(join(older, 'FORMAT'), 'utf8')).toContain('format 1');
+  await fill(older);
+  const backend = new LmdbBackend({ path: join(older, 'member', 'state'), runtime });
+  await backend.commit(changesToFormat1(backend)).finally(() => backend.close());
+  writeFileSync(join(older, 'FORMAT'), 'conclave data format 1\n');
   expect(await salvaged(damaged(older, 'outdated'))).toMatchObject({ ...whole, values });
 });
 

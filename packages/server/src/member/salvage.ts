@@ -1,6 +1,6 @@
 /** Takes the intact data out of a damaged data dir, without the engine and without a write. `backup/DESIGN.md` has the rules. */
 import { join } from 'node:path';
-import { Compare_CompareTarget, KeyRange, PutRequest, TxnRequest, User } from '@conclave/protocol';
+import { Compare_CompareTarget, KeyRange, PutRequest, RangeRequest, TxnRequest, User } from '@conclave/protocol';
 import type { Entry } from '@conclave/raft';
 import { describeError, type Runtime } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
@@ -13,8 +13,9 @@ import { isDataDir } from '../backup/new-data-dir.ts';
 import { SalvagedKeys } from '../backup/salvaged-keys.ts';
 import { hasCode } from '../bind.ts';
 import { compactedRow } from '../mvcc/compaction.ts';
-import { encodeTombstone, leaseOf, modRevisionOf } from '../mvcc/key-value.ts';
-import { logKey, pastKey, pastValue } from '../mvcc/row.ts';
+import { encodePointer, readHead } from '../mvcc/head-row.ts';
+import { encodeTombstone, keyOf, leaseOf, modRevisionOf } from '../mvcc/key-value.ts';
+import { logKey } from '../mvcc/row.ts';
 import { type Change, durableIndexKey, watermarkKey } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { bytesOfText, textOf } from '../storage/backend/bytes.ts';
@@ -151,7 +152,7 @@ class CommitSalvage {
       throw new StateCorruptionError('no member has run on it since its restore');
     if (restorationUnderWay(this.#backend) !== undefined) throw new StateCorruptionError('a snapshot was replacing its rows');
     this.#areUsersLost = metaCondition !== 'proven' && !(reader.indexOfMeta === index && this.#areUsersPlausible());
-    const dropped = [watermarkKey, ...(this.#areUsersLost ? [...meta.keys()].filter(isAuthRow).map(bytesOfText) : [])];
+    const dropped = this.#areUsersLost ? [...meta.keys()].filter(isAuthRow).map(bytesOfText) : [];
     await this.#backend.commit({ rows: dropped.map((key) => ({ table: 'meta', key, value: undefined })) });
     await this.#backend.commit({ rows: [{ table: 'meta', key: durableIndexKey, value: encodeRevision(index ?? 0) }] });
   }
@@ -178,18 +179,18 @@ class CommitSalvage {
     return expected.length === stored.length && expected.every((key) => meta.has(textOf(key)));
   }
 
-  /** Yields the live keys in format 1. */
+  /** Yields the rows of the live keys. */
   *#keyRows(): Generator<Change> {
     const { live, revision } = this.#keys;
     let sub = 0;
     for (const [text, { main, kv }] of live) {
       const key = bytesOfText(text);
-      yield { table: 'head', key, value: kv };
-      yield { table: 'past', key: pastKey(key, main), value: pastValue(sub, false) };
+      yield { table: 'head', key, value: encodePointer({ ...readHead(kv), main, sub }) };
       yield { table: 'log', key: logKey(main, sub++), value: kv };
     }
     // The last row of `log` sets the revision. No index names this one.
     yield { table: 'log', key: logKey(revision, sub), value: encodeTombstone(Uint8Array.of(0), revision) };
+    yield { table: 'meta', key: watermarkKey, value: logKey(revision, 0) };
   }
 
   #attachKeys({ leases }: StoppedMember): void {
@@ -251,7 +252,8 @@ class CommitSalvage {
     const rows: Change[] = [];
     const lostKeys: string[] = [];
     let leasedKeys = 0;
-    for (const { key, value } of this.#backend.scan('head', lowestKey, undefined)) {
+    for (const value of member.mvcc.rangeSync(RangeRequest.create({ key: Uint8Array.of(0), rangeEnd: Uint8Array.of(0) })).kvs) {
+      const key = keyOf(value);
       if (leaseOf(value) !== 0n) leasedKeys++;
       else if (this.#keys.lost.get(textOf(key)) === modRevisionOf(value)) lostKeys.push(Buffer.from(key).toString());
       else rows.push({ table: 'log', key: logKey(modRevisionOf(value), rows.length), value });

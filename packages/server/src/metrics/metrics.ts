@@ -1,8 +1,7 @@
 import { getHeapStatistics } from 'node:v8';
-import { AlarmType, etcdApiVersion } from '@conclave/protocol';
+import { AlarmType, etcdApiVersion, etcdClusterVersion } from '@conclave/protocol';
 import { conclaveVersion, type Routes } from '@conclave/wire';
 import { descriptorLimitOf, processLimits } from '../api/connection-limit.ts';
-import { shownVersions } from '../api/downgrade.ts';
 import { Histogram } from '../histogram.ts';
 import { type MemberSettings, memberSettings } from '../settings.ts';
 import { CallMetrics } from './call-metrics.ts';
@@ -64,8 +63,7 @@ export class Metrics {
 
   /** Returns the contents of `/version`. */
   versions(): object {
-    const { cluster, storage } = shownVersions(this.#member);
-    return { etcdserver: etcdApiVersion, etcdcluster: cluster, storage };
+    return { etcdserver: etcdApiVersion, etcdcluster: etcdClusterVersion, storage: etcdClusterVersion };
   }
 
   /** Returns the contents of `/debug/vars`. */
@@ -110,7 +108,7 @@ function stateName(state: string): string {
 
 function reportMember(page: MetricsPage, member: MeasuredMember): void {
   const { memberId, applier } = member;
-  const cluster = shownVersions(member).cluster.replace(/\.\d+$/, '');
+  const cluster = etcdClusterVersion.replace(/\.\d+$/, '');
   page.gauge('etcd_server_id', '1, with the id of this member.')(1, { server_id: memberId.toString(16) });
   page.gauge('etcd_server_version', "1, with the version of etcd's API.")(1, { server_version: etcdApiVersion });
   page.gauge('etcd_cluster_version', "1, with the cluster's version.")(1, { cluster_version: cluster });

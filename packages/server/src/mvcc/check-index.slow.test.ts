@@ -2,17 +2,18 @@ import { RangeRequest } from '@conclave/protocol';
 import { Random, VirtualRuntime } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
 import { expect, it } from 'vitest';
+import { changesToFormat1 } from '../../test/format-1.ts';
 import { indexStages, stagesOf } from '../../test/index-check.ts';
 import { EtcdDatabase } from '../backup/etcd-database.ts';
 import { exportState } from '../backup/export-state.ts';
 import { importState } from '../backup/import-state.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
-import type { Change, Table } from '../storage/backend/backend.ts';
+import { type Change, type Table, tables } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import { checkIndex } from './check-index.ts';
-import type { DataFormat } from './format-converter.ts';
+import { conversionSteps, convertToFormat2 } from './format-converter.ts';
 import { Mvcc } from './mvcc.ts';
 import { logKey } from './row.ts';
 
@@ -31,11 +32,9 @@ class Member {
   mvcc!: Mvcc;
   readonly #deferredChanges: number;
 
-  constructor(format: DataFormat, deferredChanges = 100_000) {
+  constructor(deferredChanges = 100_000) {
     this.#deferredChanges = deferredChanges;
     this.open();
-    if (format === 2) this.mvcc.index.raiseFormat(1);
-    this.mvcc.index.convert();
     for (const id of [1n, -2n]) new LeaseTable(this.store).grant(id, 10);
   }
 
@@ -65,13 +64,24 @@ class Member {
     await this.store.flush();
   }
 
-  async restore(format: DataFormat, bump: number): Promise<void> {
+  async restore(bump: number): Promise<void> {
     const database = new EtcdDatabase('backup', exportState(this.mvcc.index.tables, patient));
     const { auth, compactRevision } = await database.check();
-    const options = { index: 1, auth, format, compactRevision: bump === 0 ? compactRevision : this.mvcc.revision + bump };
+    const options = { index: 1, auth, compactRevision: bump === 0 ? compactRevision : this.mvcc.revision + bump };
     this.backend = new MemoryBackend();
     this.open();
     await importState(database, this.store, options);
+    this.open();
+  }
+
+  /** Leaves the stored state in format 1, and takes some steps of its conversion. */
+  async returnToFormat1(steps = 0): Promise<void> {
+    await this.backend.commit(changesToFormat1(this.backend));
+    for (const step of conversionSteps(this.backend, 1).take(steps)) await this.backend.commit(step);
+  }
+
+  async convert(): Promise<void> {
+    await convertToFormat2(this.backend, (changes) => this.backend.commit(changes), 2);
     this.open();
   }
 
@@ -90,9 +100,11 @@ class Member {
   }
 
   /** Returns all that a restart would answer. */
-  answers(): string {
-    this.open();
-    const { mvcc } = this;
+  async answers(): Promise<string> {
+    const copy = new Member();
+    await copy.backend.commit({ rows: tables.flatMap((table) => this.rows(table)) });
+    await copy.convert();
+    const { mvcc } = copy;
     const answers: unknown[] = [];
     for (let revision = Math.max(1, mvcc.compactRevision); revision <= mvcc.revision; revision++) {
       const { kvs } = mvcc.rangeSync(RangeRequest.create({ key: bytes('\0'), rangeEnd: bytes('\0'), revision }));
@@ -105,19 +117,22 @@ class Member {
 /** Commits after each of many random steps. */
 async function history(seed: number, steps: number, onCommit?: (member: Member) => void): Promise<Member> {
   const random = new Random(seed);
-  const format = (): DataFormat => random.pick([1, 1, 2]);
-  const member = new Member(format(), random.pick([2, 20, 1_500, 100_000]));
+  const member = new Member(random.pick([2, 20, 1_500, 100_000]));
   // Lease 3 does not exist, as may happen in a backup of etcd.
   const change = () => ({ key: random.pick(keys), lease: random.below(3) === 0 ? undefined : random.pick([0n, 0n, 1n, -2n, 3n]) });
+  const convertAgain = async (): Promise<void> => {
+    await member.returnToFormat1(random.below(5));
+    onCommit?.(member);
+    await member.convert();
+  };
   const actions: readonly (readonly [number, (mvcc: Mvcc) => unknown])[] = [
     [random.pick([10, 40]), () => member.write(...Array.from({ length: random.pick([1, 1, 2, 4]) }, change))],
     [random.pick([30, 150]), (mvcc) => mvcc.compactStep(1 + random.below(4))],
     [random.pick([5, 40]), (mvcc) => mvcc.index.writeDeferred()],
-    [random.pick([5, 30]), (mvcc) => mvcc.index.convert()],
     [3, (mvcc) => mvcc.revision - 3 > Math.max(0, mvcc.compactRevision) && mvcc.compact(mvcc.revision - random.below(4))],
     [random.pick([2, 10]), () => member.open()],
-    [2, (mvcc) => mvcc.index.raiseFormat(mvcc.revision)],
-    [random.pick([0, 0, 1]), () => member.restore(format(), random.pick([0, 1_000]))],
+    [2, convertAgain],
+    [random.pick([0, 0, 1]), () => member.restore(random.pick([0, 1_000]))],
   ];
   const weighted = actions.flatMap(([weight, action]) => Array.from({ length: weight }, () => action));
   for (let step = 0; step < steps; step++) {
@@ -144,7 +159,9 @@ it('finds each hidden, renamed or old row of the index that would change an answ
   for (let seed = 1; seed <= seeds; seed++) {
     const earlier = await history(seed, 100);
     const member = await history(seed, 150);
-    const right = member.answers();
+    // The seeds end in format 2, in format 1, and between the two.
+    if (seed % 3 > 0) for (const one of [earlier, member]) await one.returnToFormat1(2 * (seed % 3) - 2);
+    const right = await member.answers();
     const rowsOf = (one: Member) => [...one.rows('head'), ...one.rows('past')];
     const faults = rowsOf(member).flatMap((row): Change[][] => {
       const hidden = { ...row, value: undefined };
@@ -153,7 +170,7 @@ it('finds each hidden, renamed or old row of the index that would change an answ
     for (const rows of [...faults, ...rowsOf(earlier).map((row) => [row])]) {
       const before = rows.map((row) => ({ ...row, value: member.backend.get(row.table, row.key) }));
       await member.backend.commit({ rows });
-      if (member.check() === undefined) expect(member.answers(), `seed ${seed}, ${rows[0]?.table}`).toBe(right);
+      if (member.check() === undefined) expect(await member.answers(), `seed ${seed}, ${rows[0]?.table}`).toBe(right);
       else found++;
       await member.backend.commit({ rows: before });
     }
@@ -162,13 +179,14 @@ it('finds each hidden, renamed or old row of the index that would change an answ
 });
 
 /** Returns a member with the revisions 2 to 7. In format 2, the last two are deferred. */
-async function filled(format: DataFormat): Promise<Member> {
-  const member = new Member(format);
+async function filled(format: 1 | 2): Promise<Member> {
+  const member = new Member();
   for (const key of ['a', 'a', 'b']) member.write({ key, lease: 1n });
   member.write({ key: 'b' });
   member.mvcc.index.writeDeferred();
   for (const key of ['c', 'd']) member.write({ key, lease: 0n });
   await member.commit();
+  if (format === 1) await member.returnToFormat1();
   expect(member.check()).toBeUndefined();
   return member;
 }
@@ -192,9 +210,10 @@ it.each([
 });
 
 it('pauses within a large table, and misses no row there', async () => {
-  const member = new Member(1);
+  const member = new Member();
   for (let at = 0; at < 150; at++) member.write({ key: `a${at}`, lease: 1n }, { key: `b${at}`, lease: 1n });
   await member.commit();
+  await member.returnToFormat1();
   expect([...checkIndex(member.backend)].length).toBeGreaterThan(8);
   for (const row of member.rows('head')) {
     await member.backend.commit({ rows: [{ ...row, value: undefined }] });

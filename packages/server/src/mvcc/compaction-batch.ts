@@ -24,7 +24,7 @@ const noBytes = new Uint8Array(0);
 /** Reused for each row of `#newest`. */
 const changeRow = new Uint8Array(17);
 /** Bytes after which a step ends, whatever the number of rows, because a row may hold a value of a megabyte and more. */
-export const compactionStepBytes: number = 1 << 20;
+const compactionStepBytes = 1 << 20;
 /** Bytes of a key that count as one more row of a batch. */
 const keyBytesPerRow = 128;
 /** Rows of `past` to step over before seeking the next key. */

@@ -1,26 +1,15 @@
 import type { Row } from '../storage/backend/backend.ts';
-import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Store } from '../storage/backend/store.ts';
-import { CompactionBatch, compactionStepBytes } from './compaction-batch.ts';
+import { CompactionBatch } from './compaction-batch.ts';
 import type { Tables } from './deferred-rows.ts';
 import type { KeyIndex } from './key-index.ts';
-import { fieldsOf, isTombstone, keyOf } from './key-value.ts';
 import { neverCompacted, type Revisions } from './revisions.ts';
-import { logKey, type Position, pastAfter, pastAt, pastMainOf, pastPrefix, pastSubOf, readLogKey } from './row.ts';
+import { logKey, readLogKey } from './row.ts';
 import { isLiveAt } from './versions.ts';
 
 const ascii = new TextEncoder();
 export const compactedRow: Uint8Array = ascii.encode('compactRevision');
 const cursorRow = ascii.encode('compactCursor');
-
-/** Share of a step's rows that format 1 passes. Each of them takes a seek. */
-const seekShare = 1 / 10;
-
-/** A row of `log` that compaction passes. `version` is 0 for a deletion. */
-interface Passed extends Position {
-  readonly prefix: Uint8Array;
-  readonly version: number;
-}
 
 /**
  * Removes rows from storage that reads can no longer ask for.
@@ -31,8 +20,7 @@ interface Passed extends Position {
  * compact revision itself stays, so that a watch can still start there.
  *
  * The cursor into `log` is stored no earlier than the deletions it accounts for. So a restart continues correctly, whatever was
- * lost. Format 2 removes rows in large batches. Format 1 must be complete after every step, because an older release may continue
- * from there, so it passes one row at a time.
+ * lost. Rows are removed in large batches.
  */
 export class Compaction {
   removedVersions = 0;
@@ -101,7 +89,6 @@ export class Compaction {
     if (this.#cursor === undefined) return true;
     const target = this.#revisions.compacted;
     if (this.#revisions.isPinnedBelow(target)) return false;
-    if (this.#index.format === 1) return this.#passRows(this.#cursor, target, Math.ceil(maxRows * seekShare));
     const lastRevision = Math.min(target, this.#index.watermark);
     if (this.#batch === undefined && lastRevision < this.removedBelow) return false;
     this.#batch ??= new CompactionBatch(this.#store, { cursor: this.#cursor, lastRevision, target });
@@ -124,56 +111,6 @@ export class Compaction {
     this.#cursor = undefined;
     this.#store.delete('meta', cursorRow);
     return true;
-  }
-
-  #passRows(cursor: Uint8Array, target: number, maxRows: number): boolean {
-    const rows = this.#collect(cursor, target, maxRows);
-    for (const row of rows) this.#pass(row, target);
-    const last = rows.at(-1);
-    if (last === undefined) return this.#end();
-    this.#moveTo(logKey(last.main, last.sub + 1));
-    return false;
-  }
-
-  /** Returns the next rows to pass. Their data is extracted first, because nothing may be written during a scan. */
-  #collect(cursor: Uint8Array, target: number, maxRows: number): Passed[] {
-    const rows: Passed[] = [];
-    let bytes = 0;
-    for (const { key, value } of this.#store.scan('log', cursor, logKey(target + 1, 0), { limit: maxRows })) {
-      const version = isTombstone(value) ? 0 : fieldsOf(value).version;
-      rows.push({ ...readLogKey(key), prefix: pastPrefix(keyOf(value)), version });
-      bytes += value.length;
-      if (bytes >= compactionStepBytes) break;
-    }
-    return rows;
-  }
-
-  #pass({ main, sub, prefix, version }: Passed, target: number): void {
-    const isLastOfRevision = this.#subAt(prefix, main, version) === sub;
-    if (main === target || (isLastOfRevision && version > 0)) return;
-    this.removedVersions++;
-    this.#store.delete('log', logKey(main, sub));
-    if (isLastOfRevision) this.#store.delete('past', pastAt(prefix, main));
-  }
-
-  /**
-   * Removes the version of a key before `main`, and returns the sub-revision of the key's last change at `main`.
-   *
-   * There is at most one to remove, because each version is removed when the next one is passed. There is none before the version
-   * that created the key: the deletion before it was passed earlier. This holds even for a deletion at the previous compact
-   * revision, because the cursor went back to there.
-   */
-  #subAt(prefix: Uint8Array, main: number, version: number): number {
-    const limit = version === 1 ? 1 : 2;
-    const [newest, older] = this.#store.scan('past', pastAt(prefix, main), pastAfter(prefix), { limit });
-    if (newest === undefined || pastMainOf(newest.key) !== main)
-      throw new StateCorruptionError(`table past has no row for revision ${main} of table log`);
-    if (older !== undefined) {
-      this.removedVersions++;
-      this.#store.delete('log', logKey(pastMainOf(older.key), pastSubOf(older.value)));
-      this.#store.delete('past', new Uint8Array(older.key));
-    }
-    return pastSubOf(newest.value);
   }
 
   #moveTo(cursor: Uint8Array): void {

@@ -3,6 +3,7 @@ import { compareBytes, successor } from '../storage/backend/bytes.ts';
 import { type LayerRow, mergeLayers } from '../storage/backend/merge-layers.ts';
 import { PackedRows } from '../storage/backend/packed-rows.ts';
 import type { Store } from '../storage/backend/store.ts';
+import { storedPointer } from './head-row.ts';
 import { keyOfPrefix, logKey, pastPrefixOf, pastStart, readLogKey } from './row.ts';
 
 /** Rows that can be read: a store, a view of one, or either with deferred rows over it. */
@@ -32,10 +33,17 @@ const crowdedSpansMax = 16;
 const writeBytes = 4 << 20;
 const partRows = 32;
 
-/** Returns the watermark of a state; undefined in format 1, which defers nothing. */
+/** Returns the watermark of a state; undefined before its first key, and in format 1, which defers nothing. */
 export function storedWatermark(state: Pick<Tables, 'get'>): number | undefined {
   const row = state.get('meta', watermarkKey);
   return row && readLogKey(row).main;
+}
+
+/** Returns true if a state has keys in format 1, and no conversion has begun. */
+export function hasFormat1(state: Tables): boolean {
+  if (storedWatermark(state) !== undefined) return false;
+  const [first] = state.scan('log', lowestKey, undefined, { limit: 1, keysOnly: true });
+  return first !== undefined;
 }
 
 /**
@@ -52,7 +60,6 @@ export class DeferredRows implements Tables {
   readonly heads: PackedRows = new PackedRows();
   readonly pasts: PackedRows = new PackedRows();
   readonly #store: Store;
-  readonly #writeHead: (key: Uint8Array, row: Uint8Array | undefined) => number;
   readonly #bound: number;
   #watermark: number;
   /** Revision of the last change. */
@@ -65,10 +72,8 @@ export class DeferredRows implements Tables {
   /** Spans in which scans have met many deferred rows. They are written first. */
   readonly #crowded: Span[] = [];
 
-  /** @param writeHead - stores a row of `head`, or deletes it, and returns the bytes of its value */
-  constructor(store: Store, watermark: number, writeHead: (key: Uint8Array, row: Uint8Array | undefined) => number) {
+  constructor(store: Store, watermark: number) {
     this.#store = store;
-    this.#writeHead = writeHead;
     this.#bound = store.bounds.deferredChanges;
     this.#watermark = watermark;
     this.#revision = watermark;
@@ -178,7 +183,11 @@ export class DeferredRows implements Tables {
       this.#store.put('past', key, value!);
       bytes += key.length;
     }
-    for (const { key, value } of this.heads.take(from, until, maxRows)) bytes += key.length + this.#writeHead(key, value);
+    for (const { key, value } of this.heads.take(from, until, maxRows)) {
+      if (value === undefined) this.#store.delete('head', key);
+      else this.#store.put('head', key, storedPointer(value));
+      bytes += key.length + (value?.length ?? 0);
+    }
     span.from = until;
     return bytes;
   }

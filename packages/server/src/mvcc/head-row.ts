@@ -1,7 +1,7 @@
 /**
  * The value of a row in `head` is one of two things, told apart by its first byte:
  *
- * - the KeyValue itself, which begins with 0x0a. Format 1 has only these.
+ * - the KeyValue itself, which begins with 0x0a. Format 1 has only these. No read of a running member meets one.
  * - a pointer into `log`: a marker, then as varints the revision, the sub-revision, the distance to the create revision and the
  *   version, and last the lease (8 bytes) if there is one. So a write needs nothing from `log`.
  */

@@ -6,7 +6,6 @@ import { describe, expect, it } from 'vitest';
 import type { PackedValues, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
-import type { DataFormat } from './format-converter.ts';
 import { Mvcc } from './mvcc.ts';
 import type { RangeResult } from './range-read.ts';
 
@@ -52,12 +51,10 @@ class CountingBackend extends MemoryBackend {
   }
 }
 
-function open(bounds: Partial<StoreBounds> = {}, format: DataFormat = 2) {
+function open(bounds: Partial<StoreBounds> = {}) {
   const backend = new CountingBackend();
   const store = new BufferedStore({ backend, runtime: new VirtualRuntime(), fatal: (cause) => expect.fail(cause.message), bounds });
   const mvcc = new Mvcc(store);
-  if (format === 2) mvcc.index.raiseFormat(1);
-  mvcc.index.convert();
   /** Puts a value under the keys from `from` to before `to`, or deletes them. */
   const write = (from: number, to: number, value?: string): void => {
     const txn = mvcc.begin();
@@ -94,7 +91,7 @@ describe('a range that is read from memory', () => {
   const step = fc.oneof(
     { weight: 5, arbitrary: fc.record({ span, value: fc.constantFrom(undefined, '', 'v', 'w'.repeat(1_100), 'x'.repeat(17_000)) }) },
     { weight: 8, arbitrary: fc.record({ request }) },
-    fc.record({ format: fc.constantFrom<DataFormat>(1, 2) }),
+    fc.constant({ commit: true }),
   );
   const bounds = fc.record({
     deferredChanges: fc.constantFrom(2, 3_000, 262_144),
@@ -103,14 +100,10 @@ describe('a range that is read from memory', () => {
 
   it('equals a scan of the same revision, also if the read pauses while its keys change and are compacted', async () => {
     const property = fc.property(fc.array(step, { minLength: 60, maxLength: 120 }), bounds, async (steps, limits) => {
-      const { mvcc, write, read, commit } = open(limits, 1);
+      const { mvcc, write, read, commit } = open(limits);
       for (const one of steps) {
         if ('span' in one) write(...one.span, one.value);
-        if ('format' in one) {
-          if (one.format === 2) mvcc.index.raiseFormat(mvcc.revision);
-          mvcc.index.convert();
-          await commit();
-        }
+        if ('commit' in one) await commit();
         if (!('request' in one)) continue;
         const {
           span: [from, to],

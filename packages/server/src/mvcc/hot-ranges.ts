@@ -7,7 +7,6 @@ export interface HotKey {
   /** Key as latin1 text, which the engine compares in place. */
   readonly text: string;
   readonly main: number;
-  /** -1 if it is not known, as in {@link Head}. */
   readonly sub: number;
   readonly createRevision: number;
   /** Copy of the KeyValue, if it is at hand. */

@@ -3,15 +3,18 @@ import { repetitions } from '@conclave/testkit';
 import type { Runtime } from '@conclave/wire';
 import * as fc from 'fast-check';
 import { describe, expect, it, vi } from 'vitest';
+import { changesToFormat1 } from '../../test/format-1.ts';
 import { checkIndex as checkRows } from '../../test/index-check.ts';
-import type { Changes, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
+import type { Change, Changes, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { checkIndex } from './check-index.ts';
 import { survives } from './compaction.ts';
 import { storedWatermark } from './deferred-rows.ts';
-import { type DataFormat, storedFormat } from './format-converter.ts';
+import { conversionSteps, convertToFormat2 } from './format-converter.ts';
+import { encodeKv } from './key-value.ts';
 import { Mvcc } from './mvcc.ts';
+import { logKey, pastKey } from './row.ts';
 import type { Slicer } from './slicer.ts';
 
 const runtime: Runtime = {
@@ -63,11 +66,9 @@ class Member {
   store!: BufferedStore;
   mvcc!: Mvcc;
 
-  constructor(format: DataFormat, deferredChanges: number) {
+  constructor(deferredChanges: number) {
     this.#deferredChanges = deferredChanges;
     this.#open();
-    if (format === 2) this.mvcc.index.raiseFormat(1);
-    this.mvcc.index.convert();
   }
 
   /** Applies changes in one revision: a value to put, or the end of a range to delete. */
@@ -93,13 +94,27 @@ class Member {
     this.#open();
   }
 
+  /** Restarts on the same history in format 1. The first start ends after some steps of the conversion. */
+  async convertAgain(steps: number): Promise<void> {
+    await this.commit();
+    const { backend } = this;
+    await backend.commit(changesToFormat1(backend));
+    for (const step of conversionSteps(backend, 1).take(steps)) await backend.commit(step);
+    for (const _ of checkIndex(backend));
+    await this.convert();
+  }
+
+  async convert(): Promise<void> {
+    await convertToFormat2(this.backend, (changes) => this.backend.commit(changes), 2);
+    this.#open();
+  }
+
   /** Finishes all background work. */
   settle(): void {
     const { mvcc } = this;
-    for (let steps = 0; !mvcc.compactStep(5) || mvcc.index.isConverting || mvcc.index.watermark <= mvcc.revision; steps++) {
+    for (let steps = 0; !mvcc.compactStep(5) || mvcc.index.watermark <= mvcc.revision; steps++) {
       if (steps > 100_000) expect.fail('the background work does not end');
       mvcc.index.writeDeferred();
-      mvcc.index.convert();
     }
   }
 
@@ -119,7 +134,7 @@ class Member {
   }
 }
 
-describe('format 2, beside a member in format 1', () => {
+describe('a member, beside one that defers nothing', () => {
   const key = fc.oneof({ weight: 2, arbitrary: fc.constantFrom('a', 'a\0', 'a\0\0', 'ab', 'b', 'c', 'd', 'e', '\xff') }, fc.constant('c'));
   const change = fc.oneof(
     { weight: 4, arbitrary: fc.record({ key, value: fc.constantFrom('', 'v', 'vv') }) },
@@ -130,24 +145,24 @@ describe('format 2, beside a member in format 1', () => {
   const step = fc.oneof(
     { weight: 8, arbitrary: fc.record({ changes: fc.array(change, { minLength: 1, maxLength: 3 }), times: fc.constantFrom(1, 1, 1, 10) }) },
     { weight: 2, arbitrary: fc.record({ compactBehind: fc.nat(6) }) },
-    { weight: 4, arbitrary: fc.record({ work: fc.constantFrom('compact', 'compact', 'write', 'convert'), times }) },
+    { weight: 4, arbitrary: fc.record({ work: fc.constantFrom('compact', 'compact', 'write'), times }) },
     { weight: 3, arbitrary: fc.constant({ crash: true }) },
-    fc.constant({ raise: true }),
+    fc.record({ conversionSteps: fc.nat(6) }),
   );
   type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
   async function run(step: Step, member: Member, plain: Member): Promise<void> {
     const { mvcc } = member;
     if ('crash' in step) await member.crash();
-    if ('raise' in step) mvcc.index.raiseFormat(mvcc.revision);
+    if ('conversionSteps' in step) await member.convertAgain(step.conversionSteps);
     if ('compactBehind' in step && mvcc.revision - step.compactBehind > Math.max(0, mvcc.compactRevision)) {
       for (const one of [member, plain]) one.mvcc.compact(mvcc.revision - step.compactBehind);
     }
     for (let time = 0; 'times' in step && time < step.times; time++) {
       if ('changes' in step) for (const one of [member, plain]) one.write(...step.changes);
       else if (step.work === 'compact') mvcc.compactStep(1 + (step.times % 4));
-      else if (step.work === 'write') mvcc.index.writeDeferred();
-      else mvcc.index.convert();
+      else mvcc.index.writeDeferred();
+      plain.settle();
       for (const _ of checkIndex(member.store));
     }
   }
@@ -173,26 +188,19 @@ describe('format 2, beside a member in format 1', () => {
 
   it('gives the same answers after a crash at any step, and ends with the rows that its history implies', async () => {
     await fc.assert(
-      fc.property(
-        fc.array(step, { minLength: 30, maxLength: 70 }),
-        fc.constantFrom(2, 20, 1_500),
-        fc.constantFrom<DataFormat>(2, 1),
-        async (steps, bound, format) => {
-          const member = new Member(format, bound);
-          const plain = new Member(1, bound);
-          for (const one of steps) {
-            await run(one, member, plain);
-            await compare(member, plain);
-          }
-          member.mvcc.index.raiseFormat(member.mvcc.revision);
-          for (const one of [member, plain]) one.settle();
-          expect(member.rows('log')).toEqual(plain.rows('log'));
-          expect(member.rows('meta').length).toBeLessThanOrEqual(3);
-          expect(storedFormat(member.store)).toBe(2);
-          await member.commit();
-          checkRows(member.backend);
-        },
-      ),
+      fc.property(fc.array(step, { minLength: 30, maxLength: 70 }), fc.constantFrom(2, 20, 1_500), async (steps, bound) => {
+        const member = new Member(bound);
+        const plain = new Member(bound);
+        for (const one of steps) {
+          await run(one, member, plain);
+          await compare(member, plain);
+        }
+        for (const one of [member, plain]) one.settle();
+        expect(member.rows('log')).toEqual(plain.rows('log'));
+        expect(member.rows('meta').length).toBeLessThanOrEqual(3);
+        await member.commit();
+        checkRows(member.backend);
+      }),
       { numRuns: Number(process.env['CONCLAVE_MODEL_RUNS'] ?? repetitions(8, 60)), seed: 1 },
     );
   });
@@ -207,11 +215,11 @@ describe('format 2, beside a member in format 1', () => {
       member.mvcc.compact(member.mvcc.revision);
       member.write({ key: 'f', value: '' });
     };
-    const plain = new Member(1, 100);
+    const plain = new Member(100);
     fill(plain);
     plain.settle();
     for (let steps = 0, isDone = false; !isDone; steps++) {
-      const member = new Member(2, 100);
+      const member = new Member(100);
       fill(member);
       while (member.mvcc.index.watermark <= member.mvcc.revision) member.mvcc.index.writeDeferred();
       for (let step = 0; step < steps; step++) isDone = member.mvcc.compactStep(1);
@@ -225,25 +233,60 @@ describe('format 2, beside a member in format 1', () => {
   });
 });
 
-describe('a conversion to format 1 that 0.8.0 began', () => {
-  it.each([[1], [1, 0, 0x62]])('is no longer recorded once a pointer is stored, and is undone', async (...row) => {
-    const member = new Member(1, 1_000);
-    for (const key of ['a', 'b']) member.write({ key, value: '' });
-    member.mvcc.index.raiseFormat(member.mvcc.revision);
-    member.store.put('meta', bytes('conversion'), Uint8Array.from(row));
-    await member.crash();
-    member.write({ key: 'a', value: 'new' });
-    while (member.mvcc.index.watermark <= member.mvcc.revision) member.mvcc.index.writeDeferred();
-    expect(hex(member.store.get('meta', bytes('conversion'))!)).toBe('0200');
+describe('a conversion that an older release began', () => {
+  async function halfConverted(): Promise<Member> {
+    const member = new Member(1_000);
+    for (const key of ['a', 'b', 'c']) member.write({ key, value: '' });
     await member.commit();
+    await member.backend.commit(changesToFormat1(member.backend));
+    await member.backend.commit(conversionSteps(member.backend, 1).next().value!);
+    return member;
+  }
+
+  it.each([[1], [1, 0, 0x63]])('is undone from the first key on if it leads to format 1', async (...row) => {
+    const member = await halfConverted();
+    await member.backend.commit({ rows: [{ table: 'meta', key: bytes('conversion'), value: Uint8Array.from(row) }] });
+    await member.convert();
+    expect(member.rows('head')).toEqual(['61=0102000001', '62=0103000001', '63=0104000001']);
     checkRows(member.backend);
   });
+
+  it.each([
+    { place: 'before the key', row: Uint8Array.of(2, 0, 0x62) },
+    { place: 'behind the key', row: Uint8Array.of(2, 0, 0x63) },
+    { place: 'at its end', row: undefined },
+  ])('keeps the old version of a key that it has left to a deferred change, with the conversion $place', async ({ row }) => {
+    const member = await halfConverted();
+    const kvOf = (value: string, modRevision: number, version: number) =>
+      encodeKv({ key: bytes('b'), value: bytes(value), createRevision: 3, modRevision, version, lease: 0n });
+    const [, last] = conversionSteps(member.backend, 2).next().value!.rows;
+    const rows: Change[] = [
+      last!,
+      { table: 'past', key: pastKey(bytes('c'), 4), value: undefined },
+      { table: 'log', key: logKey(5, 0), value: kvOf('new', 5, 2) },
+      { table: 'meta', key: bytes('conversion'), value: row },
+    ];
+    await member.backend.commit({ rows });
+    await member.convert();
+    const read = (revision: number): string => member.read({ key: bytes('b'), rangeEnd: noBytes, revision });
+    expect([read(4), read(5)]).toEqual([`${hex(kvOf('', 3, 1))} 1 false`, `${hex(kvOf('new', 5, 2))} 1 false`]);
+    member.settle();
+    expect(read(4)).toBe(`${hex(kvOf('', 3, 1))} 1 false`);
+  });
+});
+
+it('refuses to open an index of format 1', async () => {
+  const member = new Member(1_000);
+  member.write({ key: 'a', value: '' });
+  await member.commit();
+  await member.backend.commit(changesToFormat1(member.backend));
+  expect(() => new Mvcc(member.store)).toThrow('was not converted');
 });
 
 describe('a batch of compaction that is repeated after a crash', () => {
   it('removes a deletion whose row of `past` is gone, although it now reaches a later put of the key', async () => {
     for (let steps = 0, isDone = false; !isDone; steps++) {
-      const member = new Member(2, 100);
+      const member = new Member(100);
       for (const change of [{ key: 'a', value: '' }, { key: 'a' }, { key: 'b', value: '' }]) member.write(change);
       member.settle();
       member.mvcc.compact(4);
@@ -261,17 +304,18 @@ describe('a batch of compaction that is repeated after a crash', () => {
 describe('deferred rows', () => {
   const numbered = (at: number): string => String(at).padStart(6, '0');
 
-  it('share the pages of `head`, where format 1 changes a page for almost every put', async () => {
-    const pagesOf = async (format: DataFormat): Promise<number> => {
-      const member = new Member(format, 2_000);
+  it('share the pages of `head`, where a put that is written at once changes a page of its own', async () => {
+    const pagesOf = async (isDeferred: boolean): Promise<number> => {
+      const member = new Member(2_000);
       for (let put = 0; put < 8_000; put++) {
         member.write({ key: numbered((put * 7_919) % 10_007), value: '' });
+        if (!isDeferred) member.settle();
         if (put % 20 === 0) await member.commit();
       }
       return member.backend.headPages;
     };
-    expect(await pagesOf(1)).toBeGreaterThan(7_000);
-    expect(await pagesOf(2)).toBeLessThan(2_500);
+    expect(await pagesOf(false)).toBeGreaterThan(7_000);
+    expect(await pagesOf(true)).toBeLessThan(2_500);
   });
 
   it.each([
@@ -280,7 +324,7 @@ describe('deferred rows', () => {
     ['descending keys', (at: number): string => numbered(999_999 - at)],
     ['scattered keys', (at: number): string => numbered((at * 7_919) % 100_003)],
   ])('stay within the bound under puts of %s, without any background work', (_, keyAt) => {
-    const member = new Member(2, 1_000);
+    const member = new Member(1_000);
     let rows = 0;
     let behind = 0;
     for (let put = 0; put < 10_000; put++) {
@@ -293,13 +337,13 @@ describe('deferred rows', () => {
   });
 
   it('are few if their keys are very long', () => {
-    const member = new Member(2, 262_144);
+    const member = new Member(262_144);
     for (let put = 0; put < 100; put++) member.write({ key: numbered((put * 37) % 101).repeat(100_000), value: '' });
     expect(member.mvcc.index.deferredRows).toBeLessThan(40);
   });
 
   it('keep a scan from reading the values that they hide', async () => {
-    const member = new Member(2, 262_144);
+    const member = new Member(262_144);
     for (const key of ['a', 'b']) member.write({ key, value: 'x'.repeat(500_000) });
     member.settle();
     await member.commit();
@@ -311,7 +355,7 @@ describe('deferred rows', () => {
   });
 
   it('are written when scans keep passing deleted keys', async () => {
-    const member = new Member(2, 100_000);
+    const member = new Member(100_000);
     for (let at = 0; at < 3_000; at++) member.write({ key: numbered(at), value: '' });
     member.settle();
     await member.commit();
@@ -325,7 +369,7 @@ describe('deferred rows', () => {
   });
 
   it('hold up compaction until they are written', () => {
-    const member = new Member(2, 100_000);
+    const member = new Member(100_000);
     for (const value of ['old', 'new']) member.write({ key: 'a', value });
     member.mvcc.compact(3);
     for (let step = 0; step < 10; step++) expect(member.mvcc.compactStep(10)).toBe(false);
@@ -334,7 +378,7 @@ describe('deferred rows', () => {
   });
 
   it('are part of a view, which stays as it was', async () => {
-    const member = new Member(2, 1_000);
+    const member = new Member(1_000);
     for (const value of ['old', 'new']) member.write({ key: 'a', value });
     member.mvcc.compact(3);
     await member.commit();
@@ -345,10 +389,10 @@ describe('deferred rows', () => {
     expect(Array.from(view.scan('head', noBytes, undefined))).toHaveLength(1);
   });
 
-  it('leave one row in `log` and a short one in `head` for a key without history', () => {
-    const member = new Member(1, 1_000);
+  it('leave one row in `log` and a short one in `head` for a key without history', async () => {
+    const member = new Member(1_000);
     for (const key of ['a', 'b']) member.write({ key, value: 'x'.repeat(300) });
-    member.mvcc.index.raiseFormat(member.mvcc.revision);
+    await member.convertAgain(0);
     member.write({ key: 'a', value: 'y'.repeat(300) });
     member.mvcc.compact(member.mvcc.revision);
     member.settle();
@@ -360,7 +404,7 @@ describe('deferred rows', () => {
 
 describe('ranges', () => {
   it('come from memory when they are read repeatedly, until a key in them changes', async () => {
-    const member = new Member(2, 1_000);
+    const member = new Member(1_000);
     for (const key of ['a', 'b', 'c']) member.write({ key, value: '' });
     member.settle();
     await member.commit();
@@ -373,7 +417,7 @@ describe('ranges', () => {
   });
 
   it('are counted without reading their keys, whether these are committed, in the store or deferred', async () => {
-    const member = new Member(2, 50_000);
+    const member = new Member(50_000);
     const keyAt = (at: number): string => String(10_000 + at);
     for (let at = 0; at < 6_000; at += 2) member.write({ key: keyAt(at), value: '' });
     member.settle();
@@ -396,7 +440,7 @@ describe('ranges', () => {
   });
 
   it('cost as much page by page backwards as forwards', async () => {
-    const member = new Member(2, 1_000);
+    const member = new Member(1_000);
     for (let at = 0; at < 2_000; at++) member.write({ key: String(1_000 + at), value: '' });
     member.settle();
     await member.commit();

@@ -1,16 +1,15 @@
 import type { BackendView, PackedValues, RowCount } from '../storage/backend/backend.ts';
-import { bytesOfText, compareBytes, hashOfBytes } from '../storage/backend/bytes.ts';
+import { compareBytes, hashOfBytes } from '../storage/backend/bytes.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Store } from '../storage/backend/store.ts';
 import type { Fatal } from '../storage/contract.ts';
-import { DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
-import { type DataFormat, FormatConverter } from './format-converter.ts';
-import { encodePointer, type Head, isNewPointer, readHead, storedPointer } from './head-row.ts';
+import { DeferredRows, hasFormat1, storedWatermark, type Tables } from './deferred-rows.ts';
+import { encodePointer, type Head, isNewPointer, readHead } from './head-row.ts';
 import { type HotKey, HotRanges } from './hot-ranges.ts';
 import { isPutOf, isTombstone, keyOf } from './key-value.ts';
 import { logKey, type Position, pastKey, pastValue, readLogKey } from './row.ts';
-import { type KeyAt, type KeyScan, kvOf, scanAt, versionAt } from './versions.ts';
+import { type KeyAt, type KeyScan, kvOf, scanAt } from './versions.ts';
 
 /** A put or a deletion, as a row of `log`. */
 export interface KeyChange extends Position {
@@ -37,20 +36,16 @@ const kvBytesPerWeight = 1024;
 const crowdedRows = 64;
 
 /**
- * Finds the versions of keys in `log`: keeps the tables `head` and `past` in either format. {@link FormatConverter} converts them to format 2.
- * No answer depends on the format, or on how many rows are deferred.
+ * Finds the versions of keys in `log`: keeps the tables `head` and `past`. They must have format 2 (`format-converter.ts`). No answer
+ * depends on how many rows are deferred.
  */
 export class KeyIndex {
-  /** Rows of `head` that were converted since the start. */
-  convertedRows = 0;
   /** Rows that a step of background work handles. */
   readonly stepRows: number;
   readonly #store: Store;
   readonly #fatal: Fatal | undefined;
   readonly #hot: HotRanges;
-  /** Undefined in format 1. */
-  #deferred: DeferredRows | undefined;
-  readonly #converter: FormatConverter;
+  #deferred: DeferredRows;
   #onWork: (() => void) | undefined;
   /** Rows that the changes since the last {@link keepPace} may have added. */
   #addedRows = 0;
@@ -63,46 +58,34 @@ export class KeyIndex {
     this.#hot = new HotRanges({
       bytesMax: store.bounds.cachedBytesMax ?? 40 << 20,
       stepRows: this.stepRows,
-      keyCount: () => Math.max(store.countCommitted('head'), this.#deferred?.heads.size ?? 0),
+      keyCount: () => Math.max(store.countCommitted('head'), this.#deferred.heads.size),
       heads: (start, end) => this.heads({ start, end, reverse: false, keysOnly: false }),
     });
-    this.#converter = new FormatConverter(store, this.stepRows, (key, row) => this.#storeHead(key, row));
-    this.reload();
-  }
-
-  get format(): DataFormat {
-    return this.#deferred === undefined ? 1 : 2;
-  }
-
-  /** True if no row of `head` is a KeyValue. */
-  get hasOnlyPointers(): boolean {
-    return this.format === 2 && !this.isConverting;
+    this.#deferred = this.#rebuilt();
   }
 
   /** All tables, with the deferred rows. */
   get tables(): Tables {
-    return this.#deferred ?? this.#store;
+    return this.#deferred;
   }
 
   /** Revision up to which the store has all rows of the index; infinite if nothing is deferred. */
   get watermark(): number {
-    return this.#deferred === undefined || this.#deferred.isEmpty ? Number.POSITIVE_INFINITY : this.#deferred.watermark;
+    return this.#deferred.isEmpty ? Number.POSITIVE_INFINITY : this.#deferred.watermark;
   }
 
   get deferredRows(): number {
-    return this.#deferred?.size ?? 0;
+    return this.#deferred.size;
   }
 
   /** Continues from the rows in the store, for example after a snapshot has replaced them. */
   reload(): void {
     this.#hot.clear();
-    this.#converter.reload();
-    const watermark = storedWatermark(this.#store);
-    this.#deferred = watermark === undefined ? undefined : this.#rebuilt(watermark);
+    this.#deferred = this.#rebuilt();
     this.#onWork?.();
   }
 
-  /** Calls the listener when a first row is deferred, the index falls behind, or a conversion begins. At most one listener. */
+  /** Calls the listener when a first row is deferred, or the index falls behind. At most one listener. */
   onWork(listener: () => void): void {
     this.#onWork = listener;
   }
@@ -124,17 +107,15 @@ export class KeyIndex {
   get(key: Uint8Array): Uint8Array | undefined {
     const live = this.hot?.get(key);
     if (live === null) return undefined;
-    if (live !== undefined) return this.kvOf(live, live.main);
+    if (live !== undefined) return this.kvOf(live);
     const head = this.#storedHead(key);
-    return head && (head.kv ?? this.kvAt({ keyHash: hashOfBytes(key), main: head.main, sub: head.sub }));
+    return head && this.kvAt({ keyHash: hashOfBytes(key), main: head.main, sub: head.sub });
   }
 
-  /** Returns the KeyValue of a key in a hot range. @param revision - one at which it was live, and which can still be read */
-  kvOf(live: HotKey, revision: number): Uint8Array {
+  /** Returns the KeyValue of a key in a hot range. A revision at which it was live must still be readable. */
+  kvOf(live: HotKey): Uint8Array {
     if (live.kv !== undefined) return live.kv;
-    const version = live.sub < 0 ? versionAt(this.tables, bytesOfText(live.text), revision) : live;
-    if (version === undefined) throw new StateCorruptionError(`the index of keys has lost the version of revision ${live.main}`);
-    const kv = kvOf(this.#store, version);
+    const kv = kvOf(this.#store, live);
     this.#hot.keep(live, kv);
     return kv;
   }
@@ -144,7 +125,7 @@ export class KeyIndex {
    * out any of them. Returns undefined if that is not worth it, or not possible now.
    */
   fetch(versions: readonly Position[]): Promise<PackedValues> | undefined {
-    if (versions.length < this.stepRows / 4 || versions.some(({ sub }) => sub < 0)) return undefined;
+    if (versions.length < this.stepRows / 4) return undefined;
     const keyBytes = wantedRow.length;
     const keys = new Uint8Array(versions.length * keyBytes);
     for (let at = 0; at < versions.length; at++) logKey(versions[at]!.main, versions[at]!.sub, keys, at * keyBytes);
@@ -169,21 +150,19 @@ export class KeyIndex {
 
   /** Returns the rows of `head` as they are stored or deferred. Deleted keys may appear, without a value, so that the reader can pause. */
   heads(scan: KeyScan): Iterable<LayerRow> {
-    const { start, end, reverse, keysOnly } = scan;
-    // A reader keeps a row that is a KeyValue.
-    const reusesBytes = scan.reusesBytes === true && this.hasOnlyPointers;
+    const { start, end, reverse, keysOnly, reusesBytes = false } = scan;
     const stored = this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly, reusesBytes });
-    return this.#deferred === undefined || this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, this.#deferred);
+    return this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, this.#deferred);
   }
 
   /** Counts the live keys in a first part of a range, without reading them. Returns undefined if they have to be scanned. */
   count(start: Uint8Array, end: Uint8Array | undefined): RowCount | undefined {
     const limit = 4 * this.stepRows;
-    const heads = this.#deferred?.heads;
-    const after = heads?.keyAfter(start, limit);
+    const { heads } = this.#deferred;
+    const after = heads.keyAfter(start, limit);
     const isCut = after !== undefined && (end === undefined || compareBytes(after, end) < 0);
     const stored = this.#store.countRange('head', start, isCut ? after : end, limit);
-    if (stored === undefined || heads === undefined) return stored;
+    if (stored === undefined) return undefined;
     const next = stored.next ?? (isCut ? after : undefined);
     let { count } = stored;
     for (const { value } of heads.scan(start, next ?? end)) count += value === undefined ? -1 : Number(isNewPointer(value));
@@ -192,15 +171,13 @@ export class KeyIndex {
 
   /** Returns the keys with their versions at an older revision. The bytes of a key are valid until the next is read. */
   scanAt(scan: KeyScan, revision: number): Iterable<KeyAt> {
-    // In format 1, `past` has every version.
-    const heads =
-      this.format === 1 ? [] : this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false, reusesBytes: true });
+    const heads = this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false, reusesBytes: true });
     return scanAt(this.tables, heads, scan, revision);
   }
 
   /** Adds the rows that are deferred now to a view of the store that was opened in this turn. */
   view(view: BackendView): BackendView {
-    return this.#deferred === undefined ? view : { ...this.#deferred.over(view), close: () => view.close() };
+    return { ...this.#deferred.over(view), close: () => view.close() };
   }
 
   // ---- writes -----------------------------------------------------------------------------------------------------------------
@@ -211,13 +188,9 @@ export class KeyIndex {
     this.#store.put('log', logKey(main, sub), kv);
     this.#hot.changed(key, version === 0 ? undefined : change);
     const deferred = this.#deferred;
-    if (deferred === undefined) {
-      this.#storeHead(key, version === 0 ? undefined : kv);
-      // A key that changes twice in one revision has two rows in `log`, but one here: reads at that revision see the last change.
-      this.#store.put('past', pastKey(key, main), pastValue(sub, version === 0));
-      return;
-    }
     const wasEmpty = deferred.isEmpty;
+    // Without a watermark, the first row would count as format 1.
+    if (wasEmpty && storedWatermark(this.#store) === undefined) deferred.storeWatermark(main - 1);
     defer(deferred, change, previous);
     this.#addedRows += 3;
     if (wasEmpty) this.#onWork?.();
@@ -228,7 +201,7 @@ export class KeyIndex {
     const added = this.#addedRows;
     this.#addedRows = 0;
     const rows = Math.ceil(this.stepRows / 4);
-    if (this.#deferred === undefined || added === 0) return;
+    if (added === 0) return;
     const { debt } = this.#deferred;
     if (debt < (this.#deferred.isHeavy ? 1 : rows)) return;
     this.#deferred.write(Math.ceil(Math.min(debt, rows + added, 2 * this.stepRows)));
@@ -237,49 +210,19 @@ export class KeyIndex {
 
   /** True if {@link writeDeferred} should be called although more changes may come. */
   get isBehind(): boolean {
-    return (this.#deferred?.debt ?? 0) > 2 * this.stepRows;
+    return this.#deferred.debt > 2 * this.stepRows;
   }
 
   /** Writes some deferred rows. Must be called between two revisions. */
   writeDeferred(): void {
-    this.#deferred?.write(this.stepRows);
-  }
-
-  /** Changes to format 2, unless the index has it. It applies at once, and {@link convert} replaces the old rows. `revision` is the current one. */
-  raiseFormat(revision: number): void {
-    if (this.#deferred !== undefined) return;
-    this.#deferred = this.#newDeferred(revision);
-    this.#deferred.storeWatermark(revision);
-    this.#converter.begin();
-    this.#onWork?.();
-  }
-
-  /** True while rows of format 1 may be left in format 2. */
-  get isConverting(): boolean {
-    return this.#converter.isConverting;
-  }
-
-  /** Takes a step of the conversion. Must be called between two revisions. */
-  convert(): void {
-    if (this.#deferred !== undefined) this.convertedRows += this.#converter.step(this.#deferred);
-  }
-
-  #storeHead(key: Uint8Array, row: Uint8Array | undefined): number {
-    if (row === undefined) this.#store.delete('head', key);
-    else this.#store.put('head', key, row);
-    return row?.length ?? 0;
-  }
-
-  #newDeferred(watermark: number): DeferredRows {
-    return new DeferredRows(this.#store, watermark, (key, row) => {
-      this.#converter.turnForward();
-      return this.#storeHead(key, row && storedPointer(row));
-    });
+    this.#deferred.write(this.stepRows);
   }
 
   /** Defers the changes above the watermark again, except those that a sweep has written. */
-  #rebuilt(watermark: number): DeferredRows {
-    const deferred = this.#newDeferred(watermark);
+  #rebuilt(): DeferredRows {
+    if (hasFormat1(this.#store)) throw new Error('the index of keys has format 1, and was not converted');
+    const watermark = storedWatermark(this.#store) ?? 0;
+    const deferred = new DeferredRows(this.#store, watermark);
     for (const { key: position, value: kv } of this.#store.scan('log', logKey(watermark + 1, 0), undefined)) {
       const { main, sub } = readLogKey(position);
       const key = keyOf(kv);
@@ -335,12 +278,13 @@ export class KeyIndex {
 
 const deletion = { createRevision: 0, version: 0, lease: 0n };
 
-/** Adds the rows of format 2 for a change. The version that it replaces moves from `head` to `past`. */
+/** Adds the rows for a change. The version that it replaces moves from `head` to `past`. */
 function defer(deferred: DeferredRows, change: KeyChange, previous: Head | undefined): void {
   const { heads, pasts } = deferred;
   const { main, sub, key, kv, version } = change;
   // The newer row first, so that the rows of a deleted range ascend.
   if (version === 0) pasts.set(pastKey(key, main), pastValue(sub, true));
+  // A conversion of 0.9.0 leaves a KeyValue in `head` if a deferred change replaces it. `past` has that version already.
   if (previous !== undefined && previous.kv === undefined && previous.main < main) {
     pasts.set(pastKey(key, previous.main), pastValue(previous.sub, false), version === 0);
   }

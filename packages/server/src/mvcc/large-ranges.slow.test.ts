@@ -82,8 +82,6 @@ function open(bounds: Partial<StoreBounds> = {}) {
   const fatal = (cause: Error): never => expect.fail(cause.message);
   const store = new BufferedStore({ backend, runtime: new VirtualRuntime(), fatal, bounds: { cachedBytesMax: 0, ...bounds } });
   const mvcc = new Mvcc(store);
-  mvcc.index.raiseFormat(1);
-  mvcc.index.convert();
   /** Puts a value under the keys from `from` to before `to`, or deletes them. Every other key has a lease. */
   const write = (from: number, to: number, value?: string): void => {
     const txn = mvcc.begin();

@@ -19,7 +19,6 @@ const batchBytes = 448 << 10;
 export class LookupQueue {
   size = 0;
   readonly #index: KeyIndex;
-  readonly #revision: number;
   readonly #batches: Batch[] = [];
   /** Buffers of the batches that are shifted to their end. */
   readonly #spent: ArrayBuffer[] = [];
@@ -28,9 +27,8 @@ export class LookupQueue {
   /** Moving average of the size of a KeyValue. */
   #kvBytes = 0;
 
-  constructor(index: KeyIndex, revision: number) {
+  constructor(index: KeyIndex) {
     this.#index = index;
-    this.#revision = revision;
   }
 
   get isFull(): boolean {
@@ -73,7 +71,7 @@ export class LookupQueue {
       this.#next = 0;
       if (fetched !== undefined) this.#spent.push(fetched.bytes);
     }
-    const kv = 'text' in version ? this.#index.kvOf(version, this.#revision) : this.#index.kvAt(version, fetched && valueAt(fetched, at));
+    const kv = 'text' in version ? this.#index.kvOf(version) : this.#index.kvAt(version, fetched && valueAt(fetched, at));
     this.#kvBytes += (kv.length - this.#kvBytes) / 64;
     return kv;
   }

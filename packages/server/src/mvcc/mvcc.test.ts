@@ -2,6 +2,7 @@ import { KeyRange, KeyValue, RangeRequest, RangeResponse, ResponseHeader } from 
 import { joined, type Runtime } from '@conclave/wire';
 import * as fc from 'fast-check';
 import { beforeEach, describe, expect, it } from 'vitest';
+import { writeDeferred } from '../../test/index-check.ts';
 import { type Row, type ScanOptions, type Table, tables } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
@@ -111,11 +112,12 @@ function remove(key: string, end = ''): number {
 
 function compact(revision: number): void {
   mvcc.compact(revision);
+  writeDeferred(mvcc);
   store.applied(++index);
 }
 
 function compactFully(): void {
-  while (!mvcc.compactStep(3));
+  while (!mvcc.compactStep(3)) writeDeferred(mvcc);
   store.applied(index);
 }
 
@@ -135,6 +137,8 @@ const events = (start: number): string[] =>
 describe('a range that was just emptied', () => {
   it.each([{ countOnly: true }, { countOnly: false }])('is read in slices, with %o', async (init) => {
     for (let at = 0; at < 320; at++) put(`k${at}`);
+    writeDeferred(mvcc);
+    store.applied(index);
     await store.flush();
     remove('k', 'l');
     let pauses = 0;
@@ -163,8 +167,9 @@ describe('mvcc revisions', () => {
     put('a');
     const last = remove('a');
     compact(last);
-    for (const maxRows of [1, 1, 1, 1, 1]) {
-      mvcc.compactStep(maxRows);
+    // A restart begins its batch again.
+    for (let steps = 1; steps <= 20; steps++) {
+      for (let step = 0; step < steps; step++) mvcc.compactStep(1);
       store.applied(index);
       await store.flush();
       open();
@@ -360,8 +365,7 @@ describe('mvcc read in slices', () => {
       }),
     );
     await expect(reading).rejects.toBe(gone);
-    mvcc.compactStep(10_000);
-    expect(mvcc.compactStep(10_000)).toBe(true);
+    expect(Array.from({ length: 10 }, () => mvcc.compactStep(10_000))).toContain(true);
   });
 
   it('checks the slice after few rows when they are large', async () => {
@@ -624,7 +628,7 @@ describe('mvcc read at an older revision', () => {
     compact(4);
     compactFully();
     expect([...store.scan('log', bytes('\0'), undefined)].length).toBe(1);
-    expect([...store.scan('past', bytes('\0'), undefined)].length).toBe(1);
+    expect([...store.scan('past', bytes('\0'), undefined)].length).toBe(0);
   });
 });
 

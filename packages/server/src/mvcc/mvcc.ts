@@ -295,7 +295,7 @@ export class Mvcc {
     return this.#compaction.removedVersions;
   }
 
-  /** Rows that compaction has removed in format 2 since the start, including those of the index. */
+  /** Rows that compaction has removed since the start, including those of the index. */
   get compactedRows(): number {
     return this.#compaction.removedRows;
   }

@@ -137,8 +137,8 @@ export class RangeRead {
     this.#total = total;
     this.#wanted = wantedOf(request);
     this.#sink = sink;
-    this.#lookups = new LookupQueue(index, revision);
-    this.#isSelecting = mayFetch && !request.keysOnly && isInOrder(request) && index.hasOnlyPointers;
+    this.#lookups = new LookupQueue(index);
+    this.#isSelecting = mayFetch && !request.keysOnly && isInOrder(request);
     this.#needsValues = !request.keysOnly || request.sortTarget === RangeRequest_SortTarget.VALUE;
   }
 

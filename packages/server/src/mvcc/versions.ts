@@ -1,6 +1,6 @@
 /**
  * Finds the versions that keys had at an older revision. The live version of a key is in `head`, and all earlier ones and the
- * deletions are in `past`. `past` may have the live version too; in format 1 it always does.
+ * deletions are in `past`. `past` may have the live version too.
  */
 
 import type { Row } from '../storage/backend/backend.ts';
@@ -38,10 +38,8 @@ export interface KeyScan {
   readonly reusesBytes?: boolean;
 }
 
-/** A version of a key: its place in `log`, or the KeyValue itself. */
-export interface Version extends Position {
-  readonly kv?: Uint8Array | undefined;
-}
+/** A version of a key, as its place in `log`. */
+export type Version = Position;
 
 /** Number of versions of one key to step over before seeking past them. */
 const stepsBeforeSeek = 8;
@@ -49,8 +47,8 @@ const stepsBeforeSeek = 8;
 const wantedRow = logKey(0, 0);
 
 /** Returns the KeyValue of a version, a view of storage. */
-export function kvOf(tables: Pick<Tables, 'get'>, { main, sub, kv }: Version): Uint8Array {
-  const found = kv ?? tables.get('log', logKey(main, sub, wantedRow));
+export function kvOf(tables: Pick<Tables, 'get'>, { main, sub }: Version): Uint8Array {
+  const found = tables.get('log', logKey(main, sub, wantedRow));
   if (found === undefined) throw new StateCorruptionError(`table log has no row at revision ${main}, which the index of keys refers to`);
   return found;
 }
@@ -67,8 +65,7 @@ export function isLiveAt(tables: Tables, { key, value }: Row, revision: number):
   if (isTombstone(value)) return false;
   const { main, sub } = readLogKey(key);
   const found = versionAt(tables, keyOf(value), revision);
-  if (found?.main !== main) return false;
-  return (found.kv === undefined ? found : pastVersionAt(tables, pastPrefix(keyOf(value)), main))?.sub === sub;
+  return found?.main === main && found.sub === sub;
 }
 
 /**

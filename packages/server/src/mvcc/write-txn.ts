@@ -156,7 +156,7 @@ export class WriteTxn {
   }
 }
 
-/** Returns the previous version of a key, unless the same revision has written it. A KeyValue is left out: events may be many. */
+/** Returns the previous version of a key, unless the same revision has written it. */
 function replacedBy(main: number, previous: Head | undefined): Head | undefined {
-  return previous !== undefined && previous.main < main && previous.kv === undefined ? previous : undefined;
+  return previous !== undefined && previous.main < main ? previous : undefined;
 }

@@ -35,7 +35,7 @@ function linkAway(from: string): void {
 describe('data dir', () => {
   test('is created with its layout, for its owner only', async () => {
     const dataDir = await openDataDir(path);
-    expect(fs.readFileSync(join(path, 'FORMAT'), 'utf8')).toBe('conclave data format 1\n');
+    expect(fs.readFileSync(join(path, 'FORMAT'), 'utf8')).toBe('conclave data format 2\n');
     if (systemHas('posix')) expect(['', 'member', 'member/state'].map(mode)).toEqual(['700', '700', '700']);
     if (systemHas('posix')) expect(['FORMAT', 'LOCK'].map(mode)).toEqual(['600', '600']);
     expect(dataDir.walPath).toBe(join(fs.realpathSync.native(path), 'member', 'wal'));

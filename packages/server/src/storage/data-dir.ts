@@ -24,8 +24,8 @@ export interface DataDir {
   readonly snapshotPath: string;
   /** Path of the backend. The folder exists, and only its owner can access it. */
   readonly statePath: string;
-  /** Writes FORMAT, durably. A new folder has format 1. */
-  setFormat(format: number): Promise<void>;
+  /** Makes FORMAT name the newest format, durably. That keeps releases away which would misread its rows. */
+  raiseFormat(): Promise<void>;
   /**
    * Closes the folder to this process for good, after a fatal error: what the process would read may be in the page cache only.
    * Another process may open the folder once this one has closed it or ended.
@@ -41,7 +41,7 @@ const privateModes = { FORMAT: 0o600, LOCK: 0o600, member: 0o700 };
 export const stagingPrefix = 'unfinished-restore-';
 
 const newestFormat = 2;
-const formatText = (format: number): string => `conclave data format ${format}\n`;
+const formatText = `conclave data format ${newestFormat}\n`;
 const formatPattern = /^conclave data format (\d+)\n$/;
 
 /**
@@ -148,9 +148,9 @@ class OwnedDataDir implements DataDir {
   }
 
   /** Writes in place: a new file would not be locked. A single byte changes, so a crash leaves the old number or the new one. */
-  async setFormat(format: number): Promise<void> {
+  async raiseFormat(): Promise<void> {
     const file = this.#locks[1]!;
-    await file.write(formatText(format), 0);
+    await file.write(formatText, 0);
     await syncFile(file);
   }
 
@@ -297,7 +297,7 @@ async function writeFormat(path: string, file: string): Promise<void> {
   await fs.promises.rm(unfinished, { force: true });
   const handle = await fs.promises.open(unfinished, 'wx', 0o600);
   try {
-    await handle.writeFile(formatText(1));
+    await handle.writeFile(formatText);
     await syncFile(handle);
   } finally {
     await handle.close();

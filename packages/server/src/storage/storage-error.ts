@@ -2,7 +2,7 @@ import { recogniseCopies } from '@conclave/wire';
 
 /**
  * - `data-dir-locked`: another process, or another server of this process, uses the data dir.
- * - `data-dir-unusable`: not a folder, or closed to this process after a fatal error.
+ * - `data-dir-unusable`: not a folder, closed to this process after a fatal error, or without room to convert an old format.
  * - `format-newer`: written by a newer version of this software.
  * - `format-unknown`: the folder has a FORMAT file with unknown content, or other files and no FORMAT.
  * - `wal-missing`: there is no log, and none may be created.

@@ -137,8 +137,7 @@ class Jobs {
       fatal,
     });
     applier.onCompaction(() => this.compactor.wake());
-    applier.maintain(() => mvcc.index.raiseFormat(mvcc.revision));
-    this.indexer.start({ defragment: () => Promise.resolve() });
+    this.indexer.start();
   }
 
   /** Writes revisions that each put six keys with this first byte. */
@@ -254,7 +253,6 @@ describe('a snapshot that replaces the state', () => {
   it.each([
     ['a round of compaction', (jobs: Jobs) => jobs.compactor.done()],
     ['a drain', (jobs: Jobs) => jobs.indexer.drain()],
-    ['a conversion', (jobs: Jobs) => jobs.indexer.raiseFormat()],
   ])('at any step of %s lets it end, with a right index', async (_, begin) => {
     const ahead = await sender();
     for (let ms = 0, isLate = false; !isLate; ms += 2) {

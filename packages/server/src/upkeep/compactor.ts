@@ -172,12 +172,12 @@ export class Compactor {
   }
 
   #waitsForMore(changes: number): boolean {
-    const { runtime, mvcc, store, room, quotaBytes } = this.#options;
+    const { runtime, store, room, quotaBytes } = this.#options;
     const bytes = store.size().inUse;
     const needsSpace = room.isShort || (quotaBytes > 0 && bytes >= urgentShare * quotaBytes);
     this.#quietChecks = changes < busyChanges ? this.#quietChecks + 1 : 0;
     const isQuiet = this.#quietChecks >= (this.#waitingSince === undefined ? 1 : quietChecksMin);
-    if (mvcc.index.format === 1 || isQuiet || needsSpace) return false;
+    if (isQuiet || needsSpace) return false;
     // The size falls with the commits that follow a round.
     const since = this.#waitingSince ?? this.#now();
     this.#waitingSince = { at: since.at, bytes: Math.min(since.bytes, bytes) };

@@ -1,8 +1,7 @@
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
+import { changesToFormat1 } from '../../test/format-1.ts';
 import { Crossings, checkIndex, indexStages, stagesOf } from '../../test/index-check.ts';
 import { WatchedMember } from '../../test/watched-member.ts';
-import { storedFormat } from '../mvcc/format-converter.ts';
-import type { StoreBounds } from '../storage/backend/buffered-store.ts';
 
 let member: WatchedMember;
 beforeEach(() => {
@@ -58,14 +57,8 @@ describe('background work in small steps', () => {
     await member.advance(10);
   }
 
-  /** Restarts a member of format 1 with this release, and lets no time pass. */
-  async function upgrade(bounds: Partial<StoreBounds>): Promise<void> {
-    await member.world.stop('a');
-    await member.start(bounds, {}, 0);
-  }
-
   it('leaves a right index for a crash after each step of a sweep, a batch and a conversion', async () => {
-    await member.start(eachStep, { entryVersion: 3 });
+    await member.start(eachStep);
     const crossings = new Crossings();
     const errors: unknown[] = [];
     member.backend.onCommit = () => {
@@ -77,19 +70,22 @@ describe('background work in small steps', () => {
       }
     };
     for (let round = 0; round < 8; round++) await churn(round);
-    await upgrade(eachStep);
+    await member.put(20);
+    await member.world.stop('a');
+    await member.backend.commit(changesToFormat1(member.backend));
+    await member.start(eachStep);
     for (let round = 0; round < 24; round++) await churn(round);
     await member.advance(3_000);
-    expect([storedFormat(member.backend), stagesOf(member.backend)]).toEqual([2, []]);
+    expect(stagesOf(member.backend)).toEqual([]);
     expect(errors.slice(0, 1)).toEqual([]);
     for (const stage of indexStages) expect(crossings.counts[stage], stage).toBeGreaterThan(10);
   });
 
   it('pauses while the disk is full, and ends when there is room', async () => {
-    await member.start(eachStep, { entryVersion: 3 });
-    await member.put(100);
-    await upgrade({ ...eachStep, generationBytesMax: 1 });
-    await member.world.runtime.runUntil(() => stagesOf(member.backend).includes('conversion to 2'));
+    await member.start({ ...eachStep, generationBytesMax: 1 });
+    for (let times = 0; times < 2; times++) await member.put(100);
+    await member.compact();
+    await member.world.runtime.runUntil(() => stagesOf(member.backend).includes('half a batch'));
     const { promise: room, resolve: makeRoom } = Promise.withResolvers<void>();
     member.backend.room = room;
     await member.advance(100);
@@ -98,7 +94,7 @@ describe('background work in small steps', () => {
     const fastTimers = timer.mock.calls.filter(([delayMs]) => delayMs <= 1).length;
     const stages = stagesOf(member.backend);
     makeRoom();
-    expect([fastTimers, stages]).toEqual([0, ['conversion to 2']]);
+    expect([fastTimers, stages]).toEqual([0, ['half a batch']]);
     await member.advance(3_000);
     expect(stagesOf(member.backend)).toEqual([]);
   });

@@ -10,11 +10,6 @@ export interface IndexerOptions extends PacedJobOptions {
   readonly store: BufferedStore;
 }
 
-/** The jobs that a conversion needs. */
-interface Neighbours {
-  defragment(): Promise<void>;
-}
-
 interface Waiter {
   readonly isDone: () => boolean;
   readonly resolve: () => void;
@@ -23,24 +18,20 @@ interface Waiter {
 
 /** Time without a write after which all deferred rows are written, as a multiple of the store's delay: 5 seconds by default. */
 const idleFlushDelays = 25;
-/** Converted keys from which the file is defragmented. Pointers leave the pages of `head` almost empty. */
-const defragmentedRowsMin = 10_000;
 
 /**
  * Does the work on the index of keys that writes do not pay for themselves: writes deferred rows when the member is idle or somebody
- * needs them, and converts the rows to format 2.
+ * needs them.
  */
 export class Indexer {
   readonly #options: IndexerOptions;
   readonly #job: PacedJob;
   readonly #idleMs: number;
-  #neighbours: Neighbours | undefined;
   /** The watermark has to reach this revision. */
   #wantedRevision = 0;
   /** The revision at the last check for writes, and the time of that check. */
   #seen = { revision: -1, at: 0 };
   #waiters: Waiter[] = [];
-  #isRaiseWanted = false;
   #isStopped = false;
 
   constructor(options: IndexerOptions) {
@@ -49,10 +40,9 @@ export class Indexer {
     this.#idleMs = Math.max(stepPauseMs, idleFlushDelays * options.store.bounds.flushDelayMs);
   }
 
-  start(neighbours: Neighbours): void {
+  start(): void {
     const { index } = this.#options.mvcc;
-    this.#neighbours = neighbours;
-    index.onWork(() => this.#job.wake(index.isBehind || index.isConverting || this.#waiters.length > 0 ? stepPauseMs : this.#idleMs / 5));
+    index.onWork(() => this.#job.wake(index.isBehind || this.#waiters.length > 0 ? stepPauseMs : this.#idleMs / 5));
     this.#job.wake();
   }
 
@@ -68,14 +58,6 @@ export class Indexer {
     if (index.watermark >= revision) return Promise.resolve();
     this.hurry(revision);
     return this.#until(() => index.watermark >= revision);
-  }
-
-  /** Resolves once the state is durably in format 2. The conversion of its rows goes on afterwards. A later snapshot brings its own format. */
-  async raiseFormat(): Promise<void> {
-    const { mvcc, store } = this.#options;
-    this.#isRaiseWanted = true;
-    await this.#until(() => mvcc.index.format === 2);
-    await store.flush();
   }
 
   /** Stops the job, and passes the deferred rows to the store, so that the next start has nothing to read again. */
@@ -106,17 +88,14 @@ export class Indexer {
   #step(): number | undefined {
     const { mvcc, applier } = this.#options;
     const { index } = mvcc;
-    if (this.#isRaiseWanted && index.format === 1) applier.maintain(() => index.raiseFormat(mvcc.revision));
-    this.#isRaiseWanted = false;
     const isIdle = this.#isIdle();
     const isDeferring = index.watermark <= mvcc.revision;
     const isWriting = isDeferring && (isIdle || index.isBehind || index.watermark < this.#wantedRevision);
     if (isWriting) applier.maintain(() => index.writeDeferred());
-    if (index.isConverting) this.#convert();
     const waiters = this.#waiters;
     this.#waiters = waiters.filter(({ isDone }) => !isDone());
     for (const waiter of waiters) if (!this.#waiters.includes(waiter)) waiter.resolve();
-    if (isWriting || index.isConverting) return stepPauseMs;
+    if (isWriting) return stepPauseMs;
     return isDeferring ? this.#idleMs / 5 : undefined;
   }
 
@@ -125,21 +104,5 @@ export class Indexer {
     const now = runtime.monotonic();
     if (mvcc.revision !== this.#seen.revision) this.#seen = { revision: mvcc.revision, at: now };
     return now - this.#seen.at >= this.#idleMs;
-  }
-
-  #convert(): void {
-    const { runtime, mvcc, applier } = this.#options;
-    const { index } = mvcc;
-    applier.maintain(() => index.convert());
-    if (index.isConverting || index.convertedRows === 0) return;
-    const { format, convertedRows } = index;
-    index.convertedRows = 0;
-    runtime.log.info({ format, keys: convertedRows }, 'converted the index of keys');
-    if (convertedRows < defragmentedRowsMin) return;
-    this.#neighbours?.defragment().catch((err: unknown) => {
-      if (this.#isStopped) return;
-      const message = 'could not shrink the database after converting it; it works, but run "conclave defrag" when there is room';
-      runtime.log.warn({ code: 'CONCLAVE_UPKEEP_FAILING', err }, message);
-    });
   }
 }

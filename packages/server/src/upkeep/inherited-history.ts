@@ -1,5 +1,4 @@
 import type { Applier } from '../apply/apply.ts';
-import { lastFormat1Version } from '../apply/entry.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { Store } from '../storage/backend/store.ts';
 
@@ -48,6 +47,6 @@ export class InheritedHistory {
 
   get #isClusterOlder(): boolean {
     const { clusterVersion } = this.#options.members;
-    return clusterVersion !== undefined && clusterVersion.entryVersion <= lastFormat1Version;
+    return clusterVersion !== undefined && clusterVersion.entryVersion <= 3;
   }
 }

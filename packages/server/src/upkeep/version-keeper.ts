@@ -1,18 +1,14 @@
 import { ClusterVersion, MemberPublication } from '@conclave/protocol';
 import type { Runtime, Timer } from '@conclave/wire';
 import type { Applied } from '../apply/apply.ts';
-import { formatAt } from '../apply/entry.ts';
 import { agreedVersion } from '../apply/member-changes.ts';
-import { duePublication, isMarked } from '../membership/downgrade-mark.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { Replica } from '../replica/replica.ts';
 import { RetryLog } from '../retry-log.ts';
-import type { FormatKeeper } from './format-keeper.ts';
 
 export interface VersionKeeperOptions {
   readonly runtime: Runtime;
   readonly members: MemberTable;
-  readonly formatKeeper: Pick<FormatKeeper, 'lacksRoom'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose'>;
 }
 
@@ -23,7 +19,7 @@ const checkMs = 5_000;
  * Raises the cluster version, through the log, to the highest that all members support. The leader does that. New kinds of entries
  * are proposed only once all members can apply them, so a cluster can have members of two releases.
  *
- * On every member, it publishes the member's own version again when a downgrade is cancelled, or the disk has room for an upgrade.
+ * On every member, it publishes the member's own version again if a downgrade in the log has lowered it.
  */
 export class VersionKeeper {
   readonly #options: VersionKeeperOptions;
@@ -49,16 +45,15 @@ export class VersionKeeper {
     this.#own = own;
   }
 
-  /**
-   * Returns the publication with which the member list gets these attributes; undefined if it has them. A member without room for
-   * format 2 keeps the entry version of the release that it replaced. The cluster then stays at that version, so the release can return.
-   */
-  duePublication(own: MemberPublication): MemberPublication | undefined {
-    const { members, formatKeeper } = this.#options;
-    const known = members.get(own.id);
-    const hasRunBefore = known !== undefined && known.entryVersion > 0 && !isMarked(known);
-    const keepsVersion = hasRunBefore && formatAt(known.entryVersion) < formatAt(own.entryVersion) && formatKeeper.lacksRoom();
-    return duePublication(members, keepsVersion ? { ...own, entryVersion: known.entryVersion } : own);
+  /** Returns true if the member list has these attributes. */
+  isPublished({ id, name, clientUrls, entryVersion, serverVersion }: MemberPublication): boolean {
+    const known = this.#options.members.get(id);
+    return (
+      known?.name === name &&
+      known.clientUrls.join() === clientUrls.join() &&
+      known.entryVersion === entryVersion &&
+      known.serverVersion === serverVersion
+    );
   }
 
   stop(): void {
@@ -95,9 +90,8 @@ export class VersionKeeper {
     if (this.#own === undefined || this.#isPublishing || members.get(this.#own.id) === undefined) return;
     this.#isPublishing = true;
     try {
-      const due = this.duePublication(this.#own);
-      if (due === undefined) this.#publishRetries.reset();
-      else await replica.propose('memberPublish', MemberPublication.encode(due));
+      if (this.isPublished(this.#own)) this.#publishRetries.reset();
+      else await replica.propose('memberPublish', MemberPublication.encode(this.#own));
     } catch (error) {
       this.#publishRetries.failed(error);
     }

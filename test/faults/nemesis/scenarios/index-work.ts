@@ -5,7 +5,7 @@ import { leaderAndRest, type Scenario } from '../scenario.ts';
 
 /** Rounds after which a run that has not met every kind of unfinished work is invalid. */
 const roundsMax = 60;
-/** A running cluster converts only once. `crash/kill.proof.ts` kills a server in its conversions. */
+/** A running cluster converts nothing. `crash/kill.proof.ts` kills a server in its conversions. */
 const stages: readonly IndexStage[] = ['deferred rows', 'half a batch'];
 
 /** Kills a follower until it has left each kind of unfinished work on the index of keys, and checks its files each time. */

@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path';
 import { gunzipSync } from 'node:zlib';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, listFolder, ScratchDir } from '@conclave/testkit';
+import { listFolder, ScratchDir } from '@conclave/testkit';
 import { expect, it } from 'vitest';
 import { Crossings } from '../../../../packages/server/test/index-check.ts';
 import { checkStoredIndex } from '../../../faults/crash/stored-index.ts';
@@ -22,11 +22,11 @@ function unpack(folder: string, dataDir: string): void {
 }
 
 it.each([
-  { name: 'only-in-log', conversions: [], target: '3.7.0-format1' },
-  { name: 'to-format-1', conversions: ['conversion to 1'], target: '3.7.0-format1' },
-  { name: 'to-format-2', conversions: ['conversion to 2'], target: undefined },
-  { name: 'downgraded', conversions: [], target: '3.6.0' },
-])('opens the data dir $name with all its content, and takes it to format 2', async ({ name, conversions, target }) => {
+  { name: 'only-in-log', conversions: [] },
+  { name: 'to-format-1', conversions: ['conversion to 1'] },
+  { name: 'to-format-2', conversions: ['conversion to 2'] },
+  { name: 'downgraded', conversions: [] },
+])('opens the data dir $name with all its content, and takes it to format 2', async ({ name, conversions }) => {
   using scratch = new ScratchDir('conversions');
   const dataDir = join(scratch.path, 'data');
   unpack(join(testdata, name), dataDir);
@@ -39,9 +39,8 @@ it.each([
     await using server = await startServer({ dataDir });
     await using client = await connect({ endpoints: 'memory', transport: server.transport });
     expect(await storedContent(client, oldest)).toEqual(expected);
-    expect((await client.maintenance.at('memory').status()).downgradeVersion).toBe(target);
-    await client.maintenance.cancelDowngrade();
-    await eventually('the format is 2', () => readFileSync(join(dataDir, 'FORMAT'), 'utf8').endsWith('2\n'));
+    expect((await client.maintenance.at('memory').status()).downgradeVersion).toBeUndefined();
+    expect(readFileSync(join(dataDir, 'FORMAT'), 'utf8')).toBe('conclave data format 2\n');
     await client.put('later', 'written by this server');
   }
   await checkStoredIndex(dataDir);

@@ -43,7 +43,12 @@ export interface StoreBounds {
   readonly cachedBytesMax?: number;
 }
 
-export const defaultBounds: StoreBounds = { flushDelayMs: 200, flushBytes: 2 << 20, generationBytesMax: 16 << 20 };
+const defaultBounds: StoreBounds = { flushDelayMs: 200, flushBytes: 2 << 20, generationBytesMax: 16 << 20 };
+
+export function withDefaults(given: Partial<StoreBounds> | undefined): StoreBounds & Store['bounds'] {
+  const bounds = { ...defaultBounds, ...given };
+  return { ...bounds, deferredChanges: Math.max(1, bounds.deferredChanges ?? Math.max(2048, Math.ceil(bounds.flushBytes / 8))) };
+}
 
 /**
  * The applied state over a backend. Each row is in one of three layers, and the newest wins: the filling generation (written by
@@ -87,8 +92,7 @@ export class BufferedStore implements Store {
     this.#backend = options.backend;
     this.#runtime = options.runtime;
     this.#fatal = options.fatal;
-    const bounds = { ...defaultBounds, ...options.bounds };
-    this.bounds = { ...bounds, deferredChanges: Math.max(1, bounds.deferredChanges ?? Math.max(2048, Math.ceil(bounds.flushBytes / 8))) };
+    this.bounds = withDefaults(options.bounds);
     this.#durableIndex = durableIndexOf(this.#backend);
     this.#appliedIndex = this.#durableIndex;
   }

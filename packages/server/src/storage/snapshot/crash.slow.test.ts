@@ -5,6 +5,7 @@ import { Random, VirtualRuntime } from '@conclave/testing';
 import { type CrashPolicy, type DiskOperation, SimulatedDisk } from '@conclave/testing/simulation';
 import { type Runtime, systemRuntime } from '@conclave/wire';
 import { describe, expect, test } from 'vitest';
+import { writeDeferred } from '../../../test/index-check.ts';
 import { Applier } from '../../apply/apply.ts';
 import { encodeEntry } from '../../apply/entry.ts';
 import { exitCodeOf } from '../../cli/exit-code.ts';
@@ -59,8 +60,8 @@ async function open(disk: SimulatedDisk, backend: Backend, runtime: Runtime = sy
   });
 }
 
-function applierOf({ store }: MemberStorage): Applier {
-  return new Applier({ store, mvcc: new Mvcc(store), leases: new LeaseTable(store), members: new MemberTable(store) });
+function applierOf({ store }: MemberStorage, mvcc = new Mvcc(store)): Applier {
+  return new Applier({ store, mvcc, leases: new LeaseTable(store), members: new MemberTable(store) });
 }
 
 function entryAt(index: number, term = 1): Entry {
@@ -115,11 +116,13 @@ async function leaderSnapshot(): Promise<{ reader: SnapshotReader; chunks: Uint8
     founder: async () => founder,
     ports: { backend: () => backend },
   });
-  const applier = applierOf(leader);
+  const mvcc = new Mvcc(leader.store);
+  const applier = applierOf(leader, mvcc);
   for (let index = 1; index < snapshotIndex; index++) apply(applier, entryAt(index, index <= oldLast - 2 ? 1 : 2));
   // Compacts some of the rows that the receiver has.
   const body = CompactionRequest.encode({ revision: 40 });
   applier.apply(snapshotIndex, 2, { kind: 'compaction', body, member: 1n, epoch: 1, counter: 0, term: 2, user: '', authRevision: 0 });
+  applier.maintain(() => writeDeferred(mvcc));
   while (!applier.compactStep(100));
   const reader = await leader.snapshots.open();
   const chunks: Uint8Array[] = [];

@@ -18,8 +18,8 @@ export interface RestoreOptions {
   readonly backend: Pick<Backend, 'get' | 'scan'>;
   readonly commit: (changes: Changes) => Promise<void>;
   readonly summarize: Summarize;
-  /** Called with the snapshot's table `meta` before anything is changed. */
-  readonly beforeInstall: (meta: Pick<Backend, 'get'>) => Promise<void>;
+  /** Converts the new rows if an older release has sent them. */
+  readonly convert: (state: Pick<Backend, 'get' | 'scan'>, commit: (changes: Changes) => Promise<void>) => Promise<unknown>;
   /** Rejects with a StateCorruptionError if the new rows contradict each other. A sender that does not check its rows passes its damage on. */
   readonly checkRows: (state: Pick<Backend, 'get' | 'scan'>) => Promise<void>;
   /** Rows are committed whenever this many bytes have accumulated. */
@@ -36,12 +36,7 @@ export interface RestoreOptions {
  */
 export async function restoreState(options: RestoreOptions): Promise<void> {
   const { storage, point, clusterId, backend, commit, summarize, batchBytes } = options;
-  const meta = new Map<string, Uint8Array | undefined>();
-  const nameOf = (key: Uint8Array): string => Buffer.from(key).toString('latin1');
-  const { header } = await read(storage, point, clusterId, async (rows) => {
-    for (const { table, key, value } of rows) if (table === 'meta') meta.set(nameOf(key), value && new Uint8Array(value));
-  });
-  await options.beforeInstall({ get: (_table, key) => meta.get(nameOf(key)) });
+  const { header } = await read(storage, point, clusterId, () => Promise.resolve());
   const from = restorationUnderWay(backend)?.from ?? durableIndexOf(backend);
   const mark: Change = { table: 'meta', key: restorationKey, value: encodeRestoration({ from, ...point }) };
   await commit({ isReplacement: true, rows: [mark] });
@@ -52,6 +47,7 @@ export async function restoreState(options: RestoreOptions): Promise<void> {
     throw new SnapshotCorruptionError(storage.describe(point), 0, point.index, 'its rows do not match its header');
   }
   if (header.isChecked !== true) await checkSender(options);
+  await options.convert(backend, commit);
   await commit({
     rows: [
       { table: 'meta', key: restorationKey, value: undefined },

@@ -6,6 +6,7 @@ import { VirtualRuntime } from '@conclave/testing';
 import { SimulatedDisk } from '@conclave/testing/simulation';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
+import { writeDeferred } from '../../../test/index-check.ts';
 import { Applier } from '../../apply/apply.ts';
 import type { RequestKind } from '../../apply/entry.ts';
 import { LeaseTable } from '../../lease/lease-table.ts';
@@ -134,6 +135,7 @@ function fill(member: Member): void {
   member.apply('deleteRange', DeleteRangeRequest.encode({ key: bytes('key1'), rangeEnd: bytes('key2') }));
   member.apply('txn', TxnRequest.encode({ success: [{ requestPut: { key: bytes('a') } }, { requestPut: { key: bytes('b') } }] }));
   member.compact(200);
+  member.applier.maintain(() => writeDeferred(member.mvcc));
   member.applier.compactStep(20);
 }
 
@@ -220,7 +222,7 @@ describe('reading a snapshot', () => {
     fill(sender);
     const reader = await sender.snapshots.open();
     const sizes = (await chunksOf(reader)).map((chunk) => chunk.length);
-    expect(sizes.filter((size) => size > 256 * 1024)).toHaveLength(2);
+    expect(sizes.filter((size) => size > 256 * 1024)).toHaveLength(1);
     expect(sizes.length).toBeGreaterThan(6);
     expect(sizes.length).toBeLessThan(20);
   });

@@ -7,7 +7,7 @@ import { type RestoreOptions, restoreState, type Summarize } from './restore.ts'
 import type { SnapshotPoint, SnapshotStorage, StoredSnapshotWriter } from './snapshot-storage.ts';
 import { StateReader } from './state-reader.ts';
 
-export interface StateSnapshotsOptions extends Pick<RestoreOptions, 'beforeInstall' | 'checkRows'> {
+export interface StateSnapshotsOptions extends Pick<RestoreOptions, 'convert' | 'checkRows'> {
   readonly runtime: Runtime;
   readonly clusterId: bigint;
   readonly store: BufferedStore;
