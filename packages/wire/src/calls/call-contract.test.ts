@@ -184,6 +184,13 @@ describe.each([
     },
   );
 
+  test('cannot send a response in parts a second time', async () => {
+    const message = new MessageParts([new Uint8Array(20_000)]);
+    const { connection } = await rig({ '/t.S/Parts': unary((_request, _call, reply) => reply.send(message)) });
+    await call(connection, '/t.S/Parts', '');
+    expect(() => message.parts).toThrow('a response was read after its parts were freed');
+  });
+
   test('delivers the code, exact message and trailers of a failed call', async () => {
     const fail = unary((_request, context, reply) => {
       context.setTrailer('conclave-outcome', 'not-applied');

@@ -8,18 +8,28 @@ const largeBytesMin = 16 * 1024;
  * have a buffer of its own, which is freed when it has been copied. Left to the garbage collector, they would cause full collections.
  */
 export class MessageParts {
-  readonly parts: readonly Uint8Array[];
   readonly length: number;
+  readonly #parts: readonly Uint8Array[];
 
   constructor(parts: readonly Uint8Array[]) {
-    this.parts = parts;
-    this.length = parts.reduce((sum, part) => sum + part.length, 0);
+    this.#parts = parts;
+    this.length = lengthOf(parts);
+  }
+
+  /** @throws Error if a part is freed, because it would read as empty */
+  get parts(): readonly Uint8Array[] {
+    if (lengthOf(this.#parts) !== this.length) throw new Error('a response was read after its parts were freed');
+    return this.#parts;
   }
 
   /** Bytes in small parts, which every transport copies at once. */
   get smallBytes(): number {
     return this.parts.reduce((sum, part) => (isLarge(part) ? sum : sum + part.length), 0);
   }
+}
+
+function lengthOf(parts: readonly Uint8Array[]): number {
+  return parts.reduce((sum, part) => sum + part.length, 0);
 }
 
 export type Encoded = Uint8Array | MessageParts;
@@ -39,10 +49,8 @@ export function freePart(part: Uint8Array): void {
 /** Returns a response in one piece. */
 export function joined(message: Encoded): Uint8Array {
   if (!('parts' in message)) return message;
-  const bytes = Buffer.allocUnsafe(message.length);
-  let at = 0;
-  for (const part of message.parts) at = movePart(part, bytes, at);
-  return bytes;
+  const steps = joining(message);
+  for (let step = steps.next(); ; step = steps.next()) if (step.done) return step.value;
 }
 
 /** Like {@link joined}, with a step for each part. */
@@ -50,16 +58,10 @@ export function* joining({ parts, length }: MessageParts): Generator<undefined, 
   const bytes = Buffer.allocUnsafe(length);
   let at = 0;
   for (const part of parts) {
-    at = movePart(part, bytes, at);
+    bytes.set(part, at);
+    at += part.length;
+    if (isLarge(part)) freePart(part);
     yield;
   }
   return bytes;
-}
-
-/** Returns the position after the part. */
-function movePart(part: Uint8Array, target: Uint8Array, at: number): number {
-  const end = at + part.length;
-  target.set(part, at);
-  if (isLarge(part)) freePart(part);
-  return end;
 }
