@@ -1,7 +1,7 @@
 import { type Row, type ScanOptions, type Table, watermarkKey } from '../storage/backend/backend.ts';
 import { compareBytes, successor } from '../storage/backend/bytes.ts';
 import { type LayerRow, mergeLayers } from '../storage/backend/merge-layers.ts';
-import { PackedRows } from '../storage/backend/packed-rows.ts';
+import { PackedRows, type ReadonlyRows } from '../storage/backend/packed-rows.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { storedPointer } from './head-row.ts';
 import { keyOfPrefix, logKey, pastPrefixOf, pastStart, readLogKey } from './row.ts';
@@ -200,9 +200,9 @@ export class DeferredRows implements Tables {
   }
 }
 
-type Layers = Record<'heads' | 'pasts', ReturnType<PackedRows['copy']>>;
+type Layers = Record<'heads' | 'pasts', ReadonlyRows>;
 
-function layerOf(layers: Layers, table: Table): Layers['heads'] | undefined {
+function layerOf(layers: Layers, table: Table): ReadonlyRows | undefined {
   if (table === 'head') return layers.heads;
   return table === 'past' ? layers.pasts : undefined;
 }

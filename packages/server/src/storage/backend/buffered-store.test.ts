@@ -233,6 +233,21 @@ describe('BufferedStore', () => {
     expect(life.backend.held).toBe(0);
   });
 
+  test('frees a generation after its commit, except for a view, and refuses to continue a scan of it', async () => {
+    const life = new Life(new MemoryBackend());
+    const { store } = life;
+    for (const index of [1, 2]) store.put('head', at(index), at(index));
+    store.applied(1);
+    life.runtime.fire();
+    const view = store.view();
+    const scan = store.scan('head', at(0), undefined)[Symbol.iterator]();
+    const first = scan.next().value;
+    await life.releaseOne();
+    expect(() => scan.next()).toThrow('freed');
+    expect(first).toEqual({ key: at(1), value: at(1) });
+    expect(Array.from(view.scan('head', at(0), undefined), ({ value }) => value)).toEqual([at(1), at(2)]);
+  });
+
   test('delays a flush until the current entry is complete', () => {
     const life = new Life(new MemoryBackend());
     life.store.put('head', at(1), at(1));

@@ -8,7 +8,7 @@ interface Chunk {
 }
 
 /**
- * Rows in memory, in sorted chunks. Holds one table of a generation or of the in-memory backend.
+ * Rows in memory, in sorted chunks. Holds one table of the in-memory backend.
  *
  * Keys are stored as latin1 strings, with one code unit per byte. The JavaScript engine compares strings in place; comparing
  * byte arrays costs two more memory accesses each time. A byte array for each row would also be most of the work of garbage collection.
@@ -27,7 +27,7 @@ export class OrderedRows {
 
   /** Returns undefined when there is neither a row nor a mark that it was deleted. */
   get(key: Uint8Array): Pick<LayerRow, 'value'> | undefined {
-    if (this.#size === 0 || isBelow(key, this.#firsts[0]!)) return undefined;
+    if (this.#size === 0) return undefined;
     const text = textOf(key);
     const { texts, values } = this.#chunks[this.#chunkOf(text)]!;
     const position = lowerBound(texts, text);
@@ -147,12 +147,6 @@ const chunkRowsMax = 64;
  * in bytes realistic for tiny rows.
  */
 const rowOverheadBytes = 200;
-
-/** Compares without making a text of the key. Most reads of `log` are of rows that are older than all in memory. */
-function isBelow(key: Uint8Array, text: string): boolean {
-  for (let at = 0; at < key.length && at < text.length; at++) if (key[at] !== text.charCodeAt(at)) return key[at]! < text.charCodeAt(at);
-  return key.length < text.length;
-}
 
 /** Returns the position of the first text that is not below `text`. */
 function lowerBound(texts: readonly string[], text: string): number {

@@ -9,6 +9,9 @@ const shown = (rows: Iterable<LayerRow>): string[] =>
 /** Keys share prefixes, extend each other, and some are longer than a leaf's usual size. */
 const keyAt = (at: number): string => `${at % 7 === 0 ? '\xff' : 'shared/'}${at.toString(3)}${at % 97 === 0 ? 'x'.repeat(5_000) : ''}`;
 
+/** Some values are the longest that a leaf holds, and some are longer. */
+const lengthAt = (at: number): number => (at % 89 < 2 ? 4_097 - (at % 89) : at % 5);
+
 const position = fc.nat(1_500);
 const step = fc.record({
   kind: fc.constantFrom('set', 'set', 'set', 'mark', 'delete', 'take'),
@@ -41,7 +44,7 @@ test('behaves like a sorted map, and a copy keeps the rows that it had', async (
         }
         for (let at = 0; kind !== 'take' && at < count; at++) {
           const key = keyAt((from + at * stride) % 1_500);
-          const value = kind === 'set' ? new Uint8Array(at % 5).fill(at) : undefined;
+          const value = kind === 'set' ? new Uint8Array(lengthAt(at)).fill(at) : undefined;
           if (kind === 'delete') rows.delete(bytes(key));
           // The hint is often wrong, which must do no harm.
           else if (rows.set(bytes(key), value, at % 3 === count % 4)?.join() !== model.get(key)?.join())
@@ -83,5 +86,34 @@ test('refuses to continue a scan after a write', () => {
   const scan = rows.scan(bytes(''), undefined);
   scan.next();
   rows.delete(bytes('a'));
-  expect(() => scan.next()).toThrow('a scan was continued after a write');
+  expect(() => scan.next()).toThrow('a scan was continued after its rows were changed or freed');
+});
+
+test('refuses every use once it is freed, while its copy and the rows that it has returned stay whole', () => {
+  const rows = new PackedRows();
+  const first = bytes('');
+  for (let at = 0; at < 300; at++) rows.set(bytes(keyAt(at)), new Uint8Array(lengthAt(at)).fill(at));
+  const returned = [...rows.scan(first, undefined)];
+  const expected = shown(returned);
+  const copy = rows.copy();
+  rows.set(bytes('later'), new Uint8Array(4_000));
+  const begun = rows.scan(first, undefined);
+  begun.next();
+  const unbegun = rows.scan(first, undefined);
+  rows.free();
+  const uses = [
+    () => begun.next(),
+    () => unbegun.next(),
+    () => rows.size,
+    () => rows.lastKey,
+    () => rows.get(first),
+    () => rows.keyAfter(first, 1),
+    () => rows.take(first, undefined, 1),
+    () => rows.set(first, first),
+    () => rows.delete(first),
+    () => rows.copy(),
+  ];
+  for (const use of uses) expect(use).toThrow('freed');
+  expect(shown(returned)).toEqual(expected);
+  expect(shown(copy.scan(first, undefined))).toEqual(expected);
 });

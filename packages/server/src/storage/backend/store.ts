@@ -16,7 +16,7 @@ export interface Store {
   /**
    * Like `Backend.scan`, but lazy and over the merged layers. Consume the rows without returning to the event loop and
    * without writing in between. The rows and their bytes stay unchanged until the caller returns to the event loop, even if
-   * their keys are written after the scan.
+   * their keys are written after the scan. A scan that is continued after a commit may throw.
    */
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<Row>;
   /** Like {@link scan}. Rows whose deletion is not committed yet appear without a value, so that the reader can pause among them. */
@@ -29,7 +29,7 @@ export interface Store {
   getCommitted(table: Table, keys: Uint8Array, keyBytes: number): Promise<PackedValues> | undefined;
   /** Returns the number of committed rows. */
   countCommitted(table: Table): number;
-  /** Keeps key and value without copying them, so the arrays must not change afterwards. */
+  /** Keeps a large value without copying it, so the array must not change afterwards. */
   put(table: Table, key: Uint8Array, value: Uint8Array): void;
   delete(table: Table, key: Uint8Array): void;
   /**
@@ -53,6 +53,8 @@ export interface Store {
    * Apply must then wait for `onRoom`.
    */
   readonly isFull: boolean;
+  /** Number of the generation that is being filled. It rises when a commit begins, and when a replacement drops that generation. */
+  readonly generation: number;
   /** Calls `listener` once, when `isFull` next becomes false. */
   onRoom(listener: () => void): void;
   /**
