@@ -112,6 +112,30 @@ export const serverMutants: readonly Mutant[] = [
     finders: [unit('storage/backend/writer-room', 'writes nothing if too little space is free')],
   },
   {
+    name: 'generation-freed-before-its-commit',
+    origin: 'planted: rows are freed when their commit begins, so that reads and the backend find none',
+    edits: [
+      server(
+        'storage/backend/buffered-store',
+        '    this.#flushing = generation;\n',
+        '    this.#flushing = generation;\n    generation.free();\n',
+      ),
+    ],
+    finders: [unit('storage/backend/buffered-store', 'reads the newest value of all layers'), simulated(2)],
+  },
+  {
+    name: 'catalog-freed-under-a-view',
+    origin: 'planted: a commit frees the runs that it has replaced, while a backup or a snapshot still reads them',
+    edits: [server('storage/backend/lmdb', 'if (!this.hasViews) for (const run of replaced)', 'for (const run of replaced)')],
+    finders: [unit('storage/backend/lmdb.slow', 'also in a view that opens meanwhile')],
+  },
+  {
+    name: 'leaf-freed-under-a-view',
+    origin: 'planted: a view shares the bytes of waiting rows, and their owner frees them all the same',
+    edits: [server('storage/backend/packed-rows', '  leaf.ownsData = false;\n', '')],
+    finders: [unit('storage/backend/buffered-store', 'frees a generation after its commit')],
+  },
+  {
     name: 'checkpoint-kept-through-renewal',
     origin: 'etcd lessor: a renewal leaves the remaining TTL of a checkpoint, and the next leader ends the lease early',
     edits: [server('replica/lease-keeper', 'this.#checkpoints.clear(countdown);', 'undefined as Promise<void> | undefined;')],

@@ -64,9 +64,24 @@ test.for([
     for (let n = 0; n < changes; n++) set(newKey(), random.chance(0.1) ? undefined : contentOf(new Uint8Array(random.below(40)).fill(n)));
     for (const key of model.keys()) if (random.chance(deletedShare)) set(key, undefined);
     expectSame(before.catalog, before.model, newKey);
+    for (const run of catalog.takeReplaced()) run.free();
     expect(catalog.sum).toBe(loaded(model).sum);
   }
   expectSame(catalog, model, newKey);
+});
+
+test('refuses to read the runs that a later fork has freed, and what it has returned stays whole', () => {
+  const key = bytesOfText('a');
+  const catalog = loaded(new Map([...'abc'].map((name) => [name, Uint8Array.of(1)])));
+  const returned = catalog.get(key);
+  const scan = catalog.scan(key, undefined, {}, (found) => found);
+  scan.next();
+  const fork = catalog.fork();
+  fork.set(key, Uint8Array.of(2));
+  for (const run of fork.takeReplaced()) run.free();
+  for (const read of [() => catalog.get(key), () => catalog.count(key, undefined, 9), () => scan.next()]) expect(read).toThrow('freed');
+  expect(returned).toEqual(Uint8Array.of(1));
+  expect(fork.get(key)).toEqual(Uint8Array.of(2));
 });
 
 test('computes the sum that data dirs have stored', () => {

@@ -293,7 +293,11 @@ test('refuses to continue a scan after a commit, instead of taking the new rows 
   const scan: Iterator<Row> = backend.scan('head', emptyKey, undefined)[Symbol.iterator]();
   scan.next();
   await backend.commit({ rows: rowsOf(10, 200) });
-  expect(() => scan.next()).toThrow('a read of head was continued');
+  expect(() => scan.next()).toThrow('a catalog was read after a later commit had freed it');
+  const unchanged: Iterator<Row> = backend.scan('head', emptyKey, undefined)[Symbol.iterator]();
+  unchanged.next();
+  await backend.commit({ rows: [] });
+  expect(() => unchanged.next()).toThrow('a read of head was continued');
   await backend.close();
 });
 
