@@ -215,6 +215,25 @@ describe('a member whose database commits slowly', () => {
     }
     expect([mvcc.isCompacted, fullMs]).toEqual([true, 0]);
   });
+
+  it('removes no more in a commit that has to wait for another', async () => {
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime, { deferredChanges: 5_120 });
+    jobs.write(200);
+    await runtime.run(jobs.indexer.drain().then(() => jobs.store.flush()));
+    const commit = jobs.backend.commit.bind(jobs.backend);
+    const removals: number[] = [];
+    vi.spyOn(jobs.backend, 'commit').mockImplementation(async (changes) => {
+      const rows = [...changes.rows];
+      removals.push(rows.filter(({ value }) => value === undefined).length);
+      await sleep(runtime, 1_000);
+      await commit({ rows });
+    });
+    jobs.compact();
+    await runtime.run(Promise.all([jobs.store.flush(), jobs.compactor.done()]));
+    // Twelve steps of ten rows, and a part of another where a table ends.
+    expect(Math.max(...removals)).toBeLessThan(130);
+  });
 });
 
 describe('a long read below the compact revision', () => {
@@ -272,6 +291,25 @@ describe('a snapshot that replaces the state', () => {
       expect([stagesOf(jobs.backend), jobs.state.mvcc.isCompacted, jobs.state.mvcc.revision]).toEqual([[], true, 12]);
       checkIndex(jobs.backend);
     }
+  });
+
+  it('lets a compaction continue that had filled the dropped generation, also without a further write', async () => {
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime);
+    const ahead = new Jobs(new VirtualRuntime());
+    jobs.write(20);
+    await runtime.run(jobs.indexer.drain().then(() => jobs.store.flush()));
+    ahead.write(30);
+    while (ahead.state.mvcc.index.deferredRows > 0) ahead.state.applier.maintain(() => ahead.state.mvcc.index.writeDeferred());
+    ahead.compact();
+    ahead.state.applier.maintain(() => ahead.state.mvcc.compactStep(1));
+    const commit = jobs.backend.commit.bind(jobs.backend);
+    vi.spyOn(jobs.backend, 'commit').mockImplementation((changes) => sleep(runtime, 1_000).then(() => commit(changes)));
+    jobs.compact();
+    await runtime.advance(900);
+    await runtime.run(jobs.install(ahead));
+    expect(jobs.state.mvcc.isCompacted).toBe(false);
+    await runtime.run(jobs.compactor.done(), { deadlineMs: 600_000 });
   });
 
   it('replaces the ranges that are kept in memory', async () => {

@@ -30,7 +30,8 @@ const rowsPerChange = 6;
 const stepsPerTurnMax = 8;
 /**
  * Steps of removals that one commit takes, besides those for the changes meanwhile. A larger commit would delay the flushes of the
- * write-ahead log, which use the same disk. It could also fill the store, and writes would then wait.
+ * write-ahead log, which use the same disk. It could also fill the store, and writes would then wait. And LMDB never
+ * returns the memory of its largest commit.
  */
 const stepsPerCommit = 12;
 const versionsPerChange = 2;
@@ -54,8 +55,8 @@ export class Compactor {
   #waitingSince: { readonly at: number; readonly bytes: number } | undefined;
   #changes = 0;
   #quietChecks = 0;
-  /** The last commit that this job has asked for, with the numbers of removals and of changes until then. */
-  #commit = { versions: 0, rows: 0, changes: 0, isDone: true };
+  /** The next commit, with the numbers of removals and of changes when this job began to fill it. */
+  #commit = { generation: -1, versions: 0, rows: 0, changes: 0, isRequested: false };
   #waiters: { readonly revision: number; readonly resolve: () => void }[] = [];
 
   constructor(options: CompactorOptions) {
@@ -96,8 +97,6 @@ export class Compactor {
   }
 
   #beginRound(end: number): void {
-    // The changes since the last round would allow one commit to take this whole round. A round that is only extended keeps its count.
-    if (this.#options.mvcc.removedBelow >= this.#roundEnd) this.#commit.changes = this.#allChanges;
     this.#roundEnd = Math.max(this.#roundEnd, end);
     this.#waitingSince = undefined;
     this.#options.indexer.hurry(end - 1);
@@ -142,22 +141,21 @@ export class Compactor {
     if (2 * (this.#roundEnd - after) < after - before) this.#roundEnd = this.#hurriedEnd;
   }
 
-  /** Asks for a commit if enough rows were removed for one. Returns false if the last is still in progress. */
+  /** Returns true if the next commit takes more removals. Otherwise, asks for it to begin. */
   #fitsIntoCommit(): boolean {
     const { mvcc, store } = this.#options;
-    const { versions, rows, changes, isDone } = this.#commit;
+    const { compactedVersions: versions, compactedRows: rows } = mvcc;
+    const { generation } = store;
+    if (generation !== this.#commit.generation) this.#commit = { generation, versions, rows, changes: this.#changes, isRequested: false };
+    const commit = this.#commit;
     const fits = (removed: number, perChange: number): boolean =>
-      removed < stepsPerCommit * mvcc.index.stepRows + perChange * (this.#changes - changes);
-    if (fits(mvcc.compactedVersions - versions, versionsPerChange) && fits(mvcc.compactedRows - rows, rowsPerChange)) return true;
-    if (!isDone) return false;
-    const commit = { versions: mvcc.compactedVersions, rows: mvcc.compactedRows, changes: this.#changes, isDone: false };
-    this.#commit = commit;
+      removed < stepsPerCommit * mvcc.index.stepRows + perChange * (this.#changes - commit.changes);
+    if (fits(versions - commit.versions, versionsPerChange) && fits(rows - commit.rows, rowsPerChange)) return true;
     // The store reports a failed commit itself, and ends the member.
-    store.flush().then(
-      () => Object.assign(commit, { isDone: true }),
-      () => undefined,
-    );
-    return true;
+    if (!commit.isRequested) store.flush().catch(() => undefined);
+    commit.isRequested = true;
+    // Unless another is in progress, the commit has begun, and the one after it is empty.
+    return store.generation !== generation && this.#fitsIntoCommit();
   }
 
   #resolveWaiters(): void {
