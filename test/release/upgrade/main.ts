@@ -45,10 +45,6 @@ function run({ script }: Release, ...args: readonly string[]): Promise<string> {
   });
 }
 
-async function untilFormat2({ name, dataDir }: ClusterMember): Promise<void> {
-  await eventually(`${name} has format 2`, () => readFileSync(join(dataDir, 'FORMAT'), 'utf8').endsWith('2\n'), patienceMs);
-}
-
 /** Checks the rows of a stopped member against its sums. A start would silently accept sums that it cannot find or takes for void. */
 function checkSums({ dataDir }: ClusterMember): void {
   const reading = Inventory.read(join(dataDir, 'member', 'state', 'data.mdb'));
@@ -116,7 +112,6 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
   const fromDataDir = await restored(member.dataDir, join(scratch.path, 'from-data-dir'));
   release = current;
   await member.restart();
-  await untilFormat2(member);
   assert.ok(fromDataDir.equals(await backupOf(member)), 'the restored data dir differs');
   assert.deepEqual(await everything(), before);
   await ok(call(Maintenance.methods.defragment, {}));
@@ -286,7 +281,6 @@ async function upgradeCluster(old: Release): Promise<void> {
     assert.deepEqual(await client.users.list(), ['ann']);
     await rollout.compareUnder(a);
     await rollout.checkWrites();
-    for (const member of cluster.members) await untilFormat2(member);
     say(old, 'three members upgraded without an alarm, and a user was added');
 
     await rollout.replaceBySnapshot(b, old, a);

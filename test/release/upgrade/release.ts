@@ -18,9 +18,11 @@ const root = resolve(import.meta.dirname, '../../..');
 /**
  * Builds the server of a commit from the history, with that commit's packages and today's dependencies. Returns undefined if the
  * checkout lacks the commit.
+ *
+ * @param proof - names the folder of the build, if proofs that run at the same time each need one
  */
-export async function buildRelease(commit: string): Promise<Release | undefined> {
-  const dir = unpack(commit, 'server');
+export async function buildRelease(commit: string, proof = 'server'): Promise<Release | undefined> {
+  const dir = unpack(commit, proof);
   if (dir === undefined) return undefined;
   const tree = join(dir, 'tree');
   const sources = join(tree, 'packages', 'server', 'src');
