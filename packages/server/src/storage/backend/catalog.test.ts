@@ -72,7 +72,7 @@ test.for([
 
 test('refuses to read the runs that a later fork has freed, and what it has returned stays whole', () => {
   const key = bytesOfText('a');
-  const catalog = loaded(new Map([...'abc'].map((name) => [name, Uint8Array.of(1)])));
+  const catalog = loaded(new Map(['a', 'b', 'c'].map((name) => [name, Uint8Array.of(1)])));
   const returned = catalog.get(key);
   const scan = catalog.scan(key, undefined, {}, (found) => found);
   scan.next();
