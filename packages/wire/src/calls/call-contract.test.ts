@@ -184,7 +184,7 @@ describe.each([
     },
   );
 
-  test('cannot send a response in parts a second time', async () => {
+  test('refuses to read the parts of a response that is sent', async () => {
     const message = new MessageParts([new Uint8Array(20_000)]);
     const { connection } = await rig({ '/t.S/Parts': unary((_request, _call, reply) => reply.send(message)) });
     await call(connection, '/t.S/Parts', '');

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { commitPerEntry, eventually, StalledBackend } from '@conclave/testkit';
 import { type Runtime, silentLog, systemRuntime, type Timer } from '@conclave/wire';
 import * as fc from 'fast-check';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { type Backend, type Change, type Changes, durableIndexKey, type Row, type Table } from './backend.ts';
 import { BufferedStore, type StoreBounds } from './buffered-store.ts';
 import { compareBytes } from './bytes.ts';
@@ -246,6 +246,17 @@ describe('BufferedStore', () => {
     expect(() => scan.next()).toThrow('freed');
     expect(first).toEqual({ key: at(1), value: at(1) });
     expect(Array.from(view.scan('head', at(0), undefined), ({ value }) => value)).toEqual([at(1), at(2)]);
+  });
+
+  test('gives the memory of a generation back when its commit has resolved', async () => {
+    using transfer = vi.spyOn(ArrayBuffer.prototype, 'transfer');
+    const life = new Life(new MemoryBackend());
+    life.store.put('head', at(1), at(1));
+    life.store.applied(1);
+    life.runtime.fire();
+    expect(transfer).not.toHaveBeenCalled();
+    await life.releaseOne();
+    expect(transfer).toHaveBeenCalledWith(0);
   });
 
   test('delays a flush until the current entry is complete', () => {
