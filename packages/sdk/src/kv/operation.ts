@@ -64,7 +64,7 @@ export interface ListOptions extends GetOptions {
   readonly limit?: number | undefined;
   /** Default: by key, ascending. */
   readonly sort?: Sort | undefined;
-  /** Omits the values. Default: false. */
+  /** Omits the values. On Conclave and since etcd 3.7, `lease` is then `0n`, even for a key that has one. Default: false. */
   readonly keysOnly?: boolean | undefined;
   /** Returns only `count`. Default: false. */
   readonly countOnly?: boolean | undefined;

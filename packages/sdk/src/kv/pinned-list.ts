@@ -13,7 +13,7 @@ const pageBytes = 2 ** 23;
 const readersMax = 4;
 
 export interface PinnedListOptions {
-  /** Omits the values. Default: false. */
+  /** Omits the values. On Conclave and since etcd 3.7, `lease` is then `0n`, even for a key that has one. Default: false. */
   readonly keysOnly?: boolean;
   /**
    * Revision to read at. Default: the latest. The first page is then a linearizable read, and the other pages use its revision.

@@ -23,7 +23,7 @@ export interface ScanOptions extends RequestOptions {
    * not reached that revision catches up first. Default: false.
    */
   readonly serializable?: boolean | undefined;
-  /** Omits the values. Default: false. */
+  /** Omits the values. On Conclave and since etcd 3.7, `lease` is then `0n`, even for a key that has one. Default: false. */
   readonly keysOnly?: boolean | undefined;
   /**
    * Order of the keys. Default: `ascend`. For each descending page, etcd sorts all remaining keys, so prefer `ascend` for long
