@@ -56,6 +56,8 @@ export class Loss extends Error {
 
 const cutsPerLife = 8;
 const freshEvery = 3;
+/** A conversion of the ballast takes 20 commits, so with the delayed flushes of `main.ts` it lasts at least twice as long. */
+const conversionMs = 3_000;
 
 /** Runs a server or cluster on one disk, with repeated power cuts and checks. */
 export class Lane implements AsyncDisposable {
@@ -162,7 +164,7 @@ export class Lane implements AsyncDisposable {
     for (const { connection } of clients) connection.close();
   }
 
-  /** Restarts a single server on its data in format 1, with a power cut shortly after it has raised FORMAT. */
+  /** Restarts a single server on its data in format 1, with a power cut while it converts them. */
   async #cutInConversion(images: Image[]): Promise<void> {
     if (this.#subject.returnToFormat1 === undefined) return;
     await this.#subject.returnToFormat1();
@@ -170,7 +172,7 @@ export class Lane implements AsyncDisposable {
     const raised = once(watcher, 'change');
     const starting = this.#start();
     await Promise.race([raised, starting]).finally(() => watcher.close());
-    await pause(Math.random() * 100);
+    await pause(Math.random() * conversionMs);
     images.push(await this.#cut('conversion'));
     await starting;
   }
