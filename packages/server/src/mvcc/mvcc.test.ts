@@ -135,15 +135,21 @@ const events = (start: number): string[] =>
     .flatMap((group) => group.events.map((event) => `${group.revision} ${event.type === 0 ? 'put' : 'delete'} ${text(event.key)}`));
 
 describe('a range that was just emptied', () => {
-  it.each([{ countOnly: true }, { countOnly: false }])('is read in slices, with %o', async (init) => {
+  it.each([
+    { countOnly: true, deletions: 'deferred' },
+    { countOnly: false, deletions: 'deferred' },
+    { countOnly: true, deletions: 'waiting for their commit' },
+    { countOnly: false, deletions: 'waiting for their commit' },
+  ])('is read in slices, with %o', async ({ countOnly, deletions }) => {
     for (let at = 0; at < 320; at++) put(`k${at}`);
     writeDeferred(mvcc);
     store.applied(index);
     await store.flush();
     remove('k', 'l');
+    if (deletions !== 'deferred') writeDeferred(mvcc);
     let pauses = 0;
     const { count } = await mvcc.range(
-      rangeOf(init),
+      rangeOf({ countOnly }),
       interrupted(() => void pauses++),
     );
     expect(count).toBe(0);
