@@ -33,7 +33,7 @@ export function examineCluster(status: ClusterStatus): Examination {
   if (outage === 'no-leader') facts.push('no leader');
   else if (leader !== null) facts.push(`led by ${leading === undefined ? leader : nameOf(leading)}`);
   // Not a finding: scripts ask the doctor between the steps of an upgrade.
-  const releases = [...new Set(members.flatMap(({ release }) => release ?? []))];
+  const releases = [...new Set(members.flatMap(({ release }) => release ?? []))].sort(new Intl.Collator('en', { numeric: true }).compare);
   const withMembers = (release: string): string =>
     releases.length > 1 && isServe(status)
       ? `${release} (${members
@@ -41,8 +41,7 @@ export function examineCluster(status: ClusterStatus): Examination {
           .map(nameOf)
           .join(', ')})`
       : release;
-  if (releases.length > 1 || (releases.length > 0 && isServe(status)))
-    facts.push(`Conclave ${releases.sort().map(withMembers).join(' and ')}`);
+  if (releases.length > 1 || (releases.length > 0 && isServe(status))) facts.push(`Conclave ${releases.map(withMembers).join(' and ')}`);
   facts.push(...serveFacts(status));
   if (members.some(({ downgradeVersion }) => downgradeVersion !== null)) facts.push('a downgrade is in progress');
   if (members.some((member) => member.quotaBytes === null && quotaOf(member) !== null)) facts.push('quota unknown, 2 GiB assumed');

@@ -43,11 +43,11 @@ test('the doctor makes one finding of a warning that all machines give', () => {
 });
 
 test('the doctor shows the release of each member, the work of the machines and the age of the latest backup', () => {
-  const members = healthy.members.map((member, at) => ({ ...member, name: 'abc'[at]!, release: at === 0 ? '1.0.0' : '0.9.0' }));
+  const members = healthy.members.map((member, at) => ({ ...member, name: 'abc'[at]!, release: at === 0 ? '0.10.0' : '0.9.0' }));
   const backup = { ...goodBackup, latestAt: Date.parse(healthy.checkedAt) - 5 * 60_000 };
   const machines = machinesOf([pageOf([entry('a'), entry('b', 'defragmenting', backup)])]);
   expect(examineCluster({ ...healthy, members, machines }).summary).toContain(
-    'Conclave 0.9.0 (b, c) and 1.0.0 (a), b defragmenting, latest backup 5 minutes old',
+    'Conclave 0.9.0 (b, c) and 0.10.0 (a), b defragmenting, latest backup 5 minutes old',
   );
 });
 
