@@ -5,7 +5,7 @@ import type { Expectation } from '../../docs/examples/runner.ts';
 export interface Difference {
   /** Path of the page in that release. If its sections are tested apart, add the anchor, as in `docs/guides/kit.md#semaphores`. */
   readonly page: string;
-  /** Words from the section "Unreleased" of CHANGELOG.md that tell users what to do. Line breaks count as spaces. */
+  /** Words from the first section of CHANGELOG.md that tell users what to do. Line breaks count as spaces. */
   readonly step: string;
   /** Texts of the page, each with the text that replaces all its occurrences. */
   readonly edits?: Readonly<Record<string, string>>;

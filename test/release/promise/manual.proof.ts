@@ -91,8 +91,8 @@ describe.skipIf(released.length === 0)('the manual of the last release', () => {
 
   test.for(differences)('has $page, and the changelog has its step $step', ({ page, step }) => {
     expect(released.map(({ name }) => name)).toContain(page);
-    const unreleased = /^## Unreleased\n(.*?)^## /ms.exec(readFileSync('CHANGELOG.md', 'utf8'))?.[1] ?? '';
+    const newest = readFileSync('CHANGELOG.md', 'utf8').split(/^## /m)[1] ?? '';
     expect(step).not.toBe('');
-    expect(unreleased.replaceAll(/\s+/g, ' ')).toContain(step);
+    expect(newest.replaceAll(/\s+/g, ' ')).toContain(step);
   });
 });
