@@ -154,7 +154,7 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
 
   /** Each of `values` is an assignment, or the absolute path of a file. */
   async function installChart(kubernetes: Kubernetes, ...values: string[]): Promise<StatefulSet> {
-    const settings = ['image=registry.example/conclave:0.9.0', ...values].flatMap((value) => [
+    const settings = ['image=registry.example/conclave:0.10.0', ...values].flatMap((value) => [
       value.startsWith('/') ? '--values' : '--set',
       value,
     ]);

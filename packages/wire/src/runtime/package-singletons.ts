@@ -2,7 +2,7 @@
 // and one for its instrumentation.
 
 /** Release of these packages. Clients see the version of the etcd API instead: `etcdApiVersion` of `@conclave/protocol`. */
-export const conclaveVersion = '0.9.0';
+export const conclaveVersion = '0.10.0';
 
 /**
  * Returns the value that all copies of this release share under a name. Other releases get their own, because its form may differ.
