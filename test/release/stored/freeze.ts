@@ -114,20 +114,37 @@ if (since('0.2.0')) {
     const mail = await release.config(client, 'mail', { ...mailOptions, report: true, cache: join(dir, 'refused.json') });
     await mail.set('host', 'old', { layer: 'service' });
     await mail.set('port', 25, { layer: 'service' });
+    if (since('0.10.0')) {
+      const copies = prefix('conclave/last-good/1/default/mail/');
+      await eventually('the copy', async () => (await reader.list(copies)).kvs.some(({ value }) => value.includes('mail/port')), 60_000);
+    }
     const keyOf = (path: 'host' | 'port'): string => mail.why(path)?.key ?? '';
     await reader
       .txn()
       .then(put(keyOf('host'), '"new"'), put(keyOf('port'), '-1'))
       .commit();
     const reports = prefix('conclave/config/1/process/default/mail/');
-    await eventually('the report', async () => (await reader.list(reports)).kvs.some(({ value }) => value.includes('"refused"')), 60_000);
-    await eventually('the cache', () => readFileSync(join(dir, 'refused.json'), 'utf8').includes('"refused"'), 60_000);
+    const inReport = since('0.10.0') ? '"kept"' : '"refused"';
+    const inCache = since('0.10.0') ? 'mail/port' : '"refused"';
+    await eventually('the report', async () => (await reader.list(reports)).kvs.some(({ value }) => value.includes(inReport)), 60_000);
+    await eventually('the cache', () => readFileSync(join(dir, 'refused.json'), 'utf8').includes(inCache), 60_000);
   }
   if (since('0.9.0')) {
     await release.lock(client, ['cart/42', 'stock/7'], { owner: 'checkout-7', ttlSeconds: 120 });
-    await has('conclave/config/1/process/default/mail/.refused-');
+    if (!since('0.10.0')) await has('conclave/config/1/process/default/mail/.refused-');
     await release.config(client, 'bare', searchOptions);
     await has('conclave/config/1/process/default/bare/');
+  }
+  if (since('0.10.0')) {
+    const other = await release.connect({ endpoints: server.address, identity: { ...identity, application: 'worker' } });
+    await release.config(other, 'mail', mailOptions).catch(() => undefined);
+    await has('conclave/config/1/process/default/mail/stopped-');
+
+    const timers = await release.queue<string>(client, 'timers');
+    await timers.consume(({ signal }) => once(signal, 'abort'));
+    await timers.add('old', { id: 'timer' });
+    await eventually('a running item', async () => (await timers.counts()).running === 1, 60_000);
+    await timers.add('new', { id: 'timer', replace: true });
   }
   if (since('0.4.0')) {
     const receiver = createServer((request, response) => request.resume().on('end', () => response.end()));

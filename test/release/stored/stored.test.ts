@@ -204,7 +204,7 @@ describe.for(releases)('the data of %s', (version) => {
     expect(await tryLock(client, 'stock/7')).toBeDefined();
   });
 
-  reads('has a lasting refusal, which the lists skip', '0.9.0', async ({ client, ops }) => {
+  reads('names an invalid setting after its processes have died', '0.9.0', async ({ client, ops }) => {
     for (const id of await client.lease.list()) await client.lease.revoke(id);
     expect(await ops.config.get('mail')).toMatchObject({ problems: [], issues: [{ path: 'port' }] });
   });
@@ -213,6 +213,23 @@ describe.for(releases)('the data of %s', (version) => {
     await expect(ops.config.set('bare', 'max', 'many')).rejects.toMatchObject({ code: 'invalid-value' });
     for (const id of await client.lease.list()) await client.lease.revoke(id);
     await expect(ops.config.set('bare', 'max', 'many')).resolves.toMatchObject({ revision: expect.any(String) });
+  });
+
+  reads('starts a program from its last good copy while a setting is invalid', '0.10.0', async ({ c }) => {
+    const client = await c.client({ log: false, identity: { application: 'shop' } });
+    await using mail = await config(client, 'mail', mailOptions);
+    expect(mail.value).toEqual({ host: 'old', port: 25 });
+  });
+
+  reads('has a failed start, which the doctor reports', '0.10.0', async ({ ops }) => {
+    const evidence = (await ops.doctor.check()).findings.flatMap((finding) => finding.evidence);
+    expect(evidence).toContainEqual(expect.stringMatching(/the start of worker .* has failed/));
+  });
+
+  reads('runs the replacement of an item whose consumer has died', '0.10.0', async ({ client }) => {
+    for (const id of await client.lease.list()) await client.lease.revoke(id);
+    const timers = await queue<string>(client, 'timers');
+    expect(await new Promise((resolve) => void timers.consume(({ value }) => resolve(value)))).toBe('new');
   });
 
   if (since('0.9.0'))
