@@ -8,7 +8,7 @@ import { discover } from '@conclave/recipes';
 import { freePort } from '@conclave/testkit';
 import { credentials, Client as GrpcClient } from '@grpc/grpc-js';
 import { defer } from 'rxjs';
-import { Agent, request } from 'undici';
+import { Agent, interceptors, request } from 'undici';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { Attempt } from './attempt.ts';
 
@@ -107,10 +107,12 @@ function byGrpc(address: string): Promise<unknown> {
 
 const shopAt = (...addresses: readonly string[]) => discover(undefined, 'shop', { fixed: addresses.map((address) => ({ address })) });
 const oneConnection = new Agent({ connections: 1 });
+const dnsCache = new Agent().compose(interceptors.dns({ dualStack: false, affinity: 4 }));
 
 describe.each<[string, (address: string) => Promise<unknown>]>([
   ['fetch', async (address) => (await fetch(`http://${address}`)).text()],
   ['a pool of undici', async (address) => (await request(`http://${address}`, { dispatcher: oneConnection })).body.text()],
+  ['the DNS cache of undici', async (address) => (await request(`http://${address}`, { dispatcher: dnsCache })).body.text()],
   ['node:http', (address) => follow(new URL(`http://${address}`))],
   ['grpc-js', byGrpc],
 ])('with %s', (name, send) => {

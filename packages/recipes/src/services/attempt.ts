@@ -123,7 +123,8 @@ function isOrigin(origin: string, instance: Place): boolean {
 async function isAt({ host, ip, port }: ConnectFailure, instance: Place): Promise<boolean> {
   if (port !== undefined && port !== (instance.port ?? port)) return false;
   if (ip === instance.host || (host ?? ip) === undefined) return true;
-  if (host !== undefined) return host === instance.host;
+  // A client with a DNS cache of its own sends its request to the IP address.
+  if (host !== undefined && host !== ip) return host === instance.host;
   // The name of an instance that has stopped may be gone too.
   const found = await dns.lookup(instance.host, { all: true }).catch(() => undefined);
   return found?.some(({ address }) => address === ip) ?? true;
