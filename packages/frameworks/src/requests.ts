@@ -49,7 +49,7 @@ export class Requests {
   readonly #sessions = new Set<Http2Session>();
   #isEndingConnections = false;
 
-  /** @param onTraffic - called when a connection or a request arrives, and when a request has been answered */
+  /** @param onTraffic - called when a connection or a request arrives */
   constructor(server: NodeServer, runtime: Client['runtime'], onTraffic: () => void) {
     this.#server = server;
     this.#runtime = runtime;
@@ -134,8 +134,6 @@ export class Requests {
   #add(connection: object, exchange: Exchange): void {
     this.#open.set(connection, exchange);
     this.#onTraffic();
-    const output = exchange.response ?? exchange.stream;
-    output?.on('finish', this.#onTraffic);
   }
 
   #addSocket(socket: Socket): void {

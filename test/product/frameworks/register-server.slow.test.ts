@@ -195,18 +195,13 @@ describe('a server whose client is closed', () => {
     await once(dial(portOf(server), '127.0.0.1').resume(), 'close');
     expect(warnings.all).toMatchObject([{ code: 'CONCLAVE_CLIENT_CLOSED' }]);
   });
+});
 
-  test('warns when it answers a request that had arrived before', async () => {
-    using warnings = captureWarnings();
-    const { server, origin, close } = await serve(() => undefined);
-    const answer = fetch(origin);
-    const [, response] = await once(server, 'request');
-    await client.close();
-    response.end();
-    await answer;
-    expect(await eventually('the warning', () => warnings.all[0])).toMatchObject({ code: 'CONCLAVE_CLIENT_CLOSED' });
-    await close();
-  });
+test('a response keeps all its room for listeners of finish, of which Node warns beyond ten', async () => {
+  const { origin, close } = await serve((_, response) => response.end(`${response.listenerCount('finish')}`));
+  // Node's server has one itself.
+  expect(await (await fetch(origin)).text()).toBe('1');
+  await close();
 });
 
 describe('does not wait for', () => {
