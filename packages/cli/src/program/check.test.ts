@@ -16,6 +16,7 @@ describe.skipIf(process.platform === 'win32')('a check', () => {
     'for log in a b; do if cat $log | grep -q ERROR; then exit 1; fi; done',
     'cat log | grep -q ERROR && exit 1 || exit 0',
     'cat log | grep -q ERROR && { echo errors; exit 1; }; true',
+    'cat log | grep -q ERROR && echo errors && false || true',
     'cat log | grep -q ERROR; [ "$?" -ne 0 ]',
     'while cat log | grep -q ERROR; do exit 1; done',
   ])('is refused if a failure in its pipe would let it pass: %j', (line) => {
@@ -38,6 +39,8 @@ describe.skipIf(process.platform === 'win32')('a check', () => {
     'true # if a | b',
     'echo up | grep -c up && echo fine || exit 1',
     'echo up | grep -c up && exit 0; exit 1',
+    'echo up | grep -c up && test "$(echo false)" = false',
+    'echo up | grep -c up && echo --cache=false',
     'echo up | grep -c up; exit $?',
     'false; test $? = 1',
   ])('passes with %j', async (line) => {
