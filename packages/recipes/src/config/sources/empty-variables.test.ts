@@ -93,6 +93,13 @@ test('the empty text stays if the schema has no other default, or a layer has th
   expect((await open(z.coerce.boolean().default(false))).value).toEqual({ host: false });
 });
 
+test('null is no value, in the schema as in a layer', async () => {
+  const host = z.string().nullish();
+  expect((await open(host, { defaults: { host: null } })).value).toEqual({ host: '' });
+  expect((await open(host.default(null))).value).toEqual({ host: '' });
+  expect((await open(host.transform((text) => text ?? null))).value).toEqual({ host: '' });
+});
+
 test('it is not set if the schema replaces it with catch', async () => {
   for (const host of ['db', 'other'])
     expect((await open(z.enum(['db', 'other']).catch('db'), { defaults: { host } })).value).toEqual({ host });

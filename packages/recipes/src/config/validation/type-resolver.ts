@@ -244,7 +244,7 @@ export class TypeResolver<T> {
       // A transform may have moved the field.
       const places = valueAt(output, path) === undefined ? converted(output, other.value, []) : [path];
       const differs = (value: unknown, place: Path): boolean => !isDeepStrictEqual(valueAt(value, place), valueAt(output, place));
-      const changed = places.filter((place) => valueAt(other.value, place) !== undefined && differs(other.value, place));
+      const changed = places.filter((place) => (valueAt(other.value, place) ?? null) !== null && differs(other.value, place));
       if (changed.length === 0) continue;
       // A transform that returns a function gives another value each time.
       const again = await this.#validate(input);
