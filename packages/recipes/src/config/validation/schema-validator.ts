@@ -192,8 +192,7 @@ export class SchemaValidator<T> {
       if (unknown === undefined || (!unknown.isCertain && unknown.meant === undefined)) continue;
       const reason = `${setting === undefined ? 'the option secret names it, but ' : ''}${reasonOf(unknown)}`;
       // Without a JSON Schema, the name may belong to an alternative that a stored value selects.
-      const isMistake = unknown.isDescribed === true || (unknown.isCertain && unknown.meant !== undefined);
-      if (setting !== undefined && isMistake) refused.push({ path, reason, setting });
+      if (setting !== undefined && unknown.isDescribed) refused.push({ path, reason, setting });
       // Each validation finds the unknown paths that have a value.
       else if (setting?.value === undefined) this.#unknownOptions.push({ path, reason, setting });
       if (setting === undefined && unknown.meant !== undefined) this.#declared.push(path.with(unknown.path.length - 1, unknown.meant));

@@ -192,21 +192,26 @@ describe('a path that the schema does not have', () => {
     ]);
   });
 
+  test.each(['db.hots', 'db.server', 'database.host'])('%s refuses the start in env, set or not, and in secretFiles', async (path) => {
+    vi.stubEnv('SET', 'hunter2');
+    const base = { schema, defaults: { db: { host: 'localhost', password: 'development' } } };
+    for (const options of [{ env: { SET: path } }, { env: { UNSET: path } }, { secretFiles: { [path]: fileWith('db', 'hunter2') } }])
+      await expect(config(store, 'cart', { ...base, ...options })).rejects.toMatchObject({
+        code: 'invalid-argument',
+        message: expect.stringMatching(new RegExp(`^(?!.*hunter2).*${path} .*the schema has no name`)),
+      });
+  });
+
+  test('only warns of a path in env without a JSON Schema', async () => {
+    const bare = { '~standard': { version: 1, vendor: 'test', validate: schema['~standard'].validate } } as StandardSchemaV1;
+    await using settings = await config(store, 'cart', { schema: bare, env: { UNSET: 'db.hots' } });
+    expect(issuesOf(settings)).toEqual([['env', 'db.hots']]);
+  });
+
   describe.each<[string, (given: z.ZodType) => StandardSchemaV1]>([
     ['with a JSON Schema', (given) => given],
     ['without one', (given) => ({ '~standard': { version: 1, vendor: 'test', validate: given['~standard'].validate } })],
-  ])('%s', (kind, wrap) => {
-    const unknown = kind === 'with a JSON Schema' ? ['db.hots', 'db.server', 'database.host'] : ['db.hots'];
-    test.each(unknown)('%s refuses the start in env, set or not, and in secretFiles', async (path) => {
-      vi.stubEnv('SET', 'hunter2');
-      const base = { schema: wrap(schema), defaults: { db: { host: 'localhost', password: 'development' } } };
-      for (const options of [{ env: { SET: path } }, { env: { UNSET: path } }, { secretFiles: { [path]: fileWith('db', 'hunter2') } }])
-        await expect(config(store, 'cart', { ...base, ...options })).rejects.toMatchObject({
-          code: 'invalid-argument',
-          message: expect.stringMatching(new RegExp(`^(?!.*hunter2).*${path} .*the schema has no name`)),
-        });
-    });
-
+  ])('%s', (_, wrap) => {
     test('env may name the paths of all alternatives of a union, and a name that is read before the schema', async () => {
       vi.stubEnv('SET', 'a');
       const db = z.union([z.object({ host: z.string(), pool: z.number().optional() }), z.object({ hosts: z.string(), user: z.string() })]);
@@ -219,6 +224,15 @@ describe('a path that the schema does not have', () => {
       );
       await using alias = await config(store, 'cart', { schema: wrap(renamed), env: { SET: 'host', UNSET: 'hosts' } });
       expect(alias.state.issues).toEqual([]);
+    });
+
+    test('env may name a path that resembles one of the default alternative', async () => {
+      vi.stubEnv('SET', 'a');
+      const single = z.object({ mode: z.literal('single').default('single'), host: z.string().optional() });
+      const redis = z.union([single, z.object({ mode: z.literal('cluster'), hosts: z.string() })]);
+      await store.put(`${own}/redis.mode`, 'cluster');
+      await using settings = await config(store, 'cart', { schema: wrap(z.object({ redis })), env: { SET: 'redis.hosts' } });
+      expect(settings.value).toEqual({ redis: { mode: 'cluster', hosts: 'a' } });
     });
 
     test('env may name a path of an alternative that the store selects', async () => {
