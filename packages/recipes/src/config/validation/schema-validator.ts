@@ -296,9 +296,9 @@ function secretIn({ path, value }: Setting, secret: readonly string[]): unknown 
 }
 
 /** Returns whether a name differs only in case, `_` or `-` from one that no layer sets. */
-function isMisspelt({ path, meant }: UnknownPath, settings: readonly Setting[]): boolean {
+function isMisspelt({ path, meant, isRead }: UnknownPath, settings: readonly Setting[]): boolean {
   const lettersOf = (name = ''): string => name.toLowerCase().replaceAll(/[-_]/g, '');
-  if (meant === undefined || lettersOf(meant) !== lettersOf(path.at(-1))) return false;
+  if (isRead || meant === undefined || lettersOf(meant) !== lettersOf(path.at(-1))) return false;
   return !settings.some((setting) => hasPath(setting, path.with(-1, meant)));
 }
 

@@ -275,6 +275,18 @@ describe('a path that the schema does not have', () => {
     );
   });
 
+  test('does not refuse a file whose names the schema converts', async () => {
+    const camelCased = (all: object) =>
+      Object.fromEntries(Object.entries(all).map(([name, value]) => [name.replace(/_(.)/, (_, first) => first.toUpperCase()), value]));
+    const converting = z.preprocess(
+      camelCased,
+      z.object({ useTls: z.coerce.boolean(), logLevel: z.enum(['info', 'debug']).catch('info') }),
+    );
+    const file = fileWith('snake.yaml', 'use_tls: true\nlog_level: info');
+    await using settings = await config(store, 'cart', { schema: converting, file });
+    expect(settings.value).toEqual({ useTls: true, logLevel: 'info' });
+  });
+
   test('only warns of other similar names in a file', async () => {
     await using settings = await config(store, 'cart', { schema, file: fileWith('similar.yaml', 'http: {timeout: 5}') });
     expect(issuesOf(settings)).toEqual([['file', 'http.timeout']]);

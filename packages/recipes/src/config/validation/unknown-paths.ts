@@ -17,6 +17,8 @@ export interface UnknownPath {
   readonly isCertain: boolean;
   /** Set if the JSON Schema lacks the name. Otherwise only the validations that were tried have not asked for it. */
   readonly isDescribed?: true;
+  /** Set if the schema has read the name, so it may have converted it, as from snake case. */
+  readonly isRead?: true;
 }
 
 /**
@@ -90,7 +92,7 @@ export class UnknownPaths {
       );
       if (trial.issues !== undefined || !isDeepStrictEqual(trial.value, output)) continue;
       const meant = nearest(path.at(-1) ?? '', Object.keys(valueAt(output, path.slice(0, -1)) as object));
-      unknown.push({ path, meant, isCertain: false });
+      unknown.push({ path, meant, isCertain: false, isRead: true });
     }
     return unknown;
   }
