@@ -28,8 +28,9 @@ export function hasPipeInCondition(line: string): boolean {
   let bare = line.replace(/\\\n/g, '').replace(/\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\{[^}]*\}|[<>][&|]|&>|(?<!\S)#.*?$/gms, '_');
   while (/\$\([^()]*\)/.test(bare)) bare = bare.replace(/\$\([^()]*\)/g, '_');
   const afterPipe = /(?<!\|)\|(?!\|)(.*)/s.exec(bare)?.[1];
-  const failsOnSuccess = /&&\s*(?:[{(][^})]*?)?\b(?:exit [1-9]|false\b)/;
-  if (afterPipe !== undefined && (failsOnSuccess.test(afterPipe) || /(?<!exit "?)\$\?/.test(line))) return true;
+  const failsOnSuccess = /&&\s*(?:[{(][^})]*?(?<!\|\|\s*))?\b(?:exit [1-9]|false\b)/;
+  const testsExitCode = /(?:\[|\btest|\bcase|\(\()[^;&|]*\$\?|=\$\?.*(?:\[|\btest\b|\bcase\b|\(\()/s;
+  if (afterPipe !== undefined && (failsOnSuccess.test(afterPipe) || testsExitCode.test(line))) return true;
   /** Open groups, conditions and negations, innermost last. */
   const open: string[] = [];
   let isCommandNext = true;
