@@ -1,7 +1,7 @@
 /** Takes a lock, a permit or a leadership from its holder. See "Forced releases" in DESIGN.md. */
 
 import { hash } from 'node:crypto';
-import { ConclaveError, isConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { ConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { authorshipRules } from '../core/journal/journal.ts';
@@ -19,7 +19,7 @@ export interface RemoveOptions extends ChangeOptions {
   readonly token: RevisionLike;
   /** Changes nothing, and only returns the effect. Default: false. */
   readonly preview?: boolean | undefined;
-  /** The `effect` of a preview that you have seen. If the effect would be another by now, nothing is changed. Default: any. */
+  /** The `effect` of a preview that you have seen. If it would be another by now, nothing is changed. Default: any. */
   readonly ifValue?: string | undefined;
 }
 
@@ -42,7 +42,7 @@ export interface HolderRemoved extends Changed {
   /** First 10 other keys on the holder's lease. They are deleted with it, unless the application has supplied that lease. */
   readonly attachedKeys: readonly string[];
   readonly attachedKeyCount: number;
-  /** Digest of the other fields, for `ifValue`. */
+  /** Digest for `ifValue`: of what the holder loses, and of whether any waiter gets its turn. Waiters may come and go without changing it. */
   readonly effect: string;
 }
 
@@ -58,15 +58,8 @@ export interface Removal {
   foresee(gone: readonly [KeyValue, ...KeyValue[]], kept: readonly KeyValue[], request: RequestOptions): Promise<Forecast>;
 }
 
-/** Waiters that a removal affects, and the state from which that follows. */
-interface Forecast extends Pick<HolderRemoved, 'next' | 'blocked'> {
-  readonly holder: Contender;
-  readonly revision: bigint;
-  /** Keys whose change or deletion may change the forecast, the most important first. */
-  readonly decisive: readonly KeyValue[];
-  /** Keys, and prefixes with their slash, where a new key may change it. */
-  readonly open: readonly string[];
-}
+/** Holder, and the waiters that its removal affects. */
+type Forecast = Pick<HolderRemoved, 'holder' | 'next' | 'blocked'>;
 
 /** Rules for removing a holder. A missing token gets an error message of its own. */
 export const removeRules: Rules<Omit<RemoveOptions, keyof CallOptions>> = {
@@ -77,11 +70,8 @@ export const removeRules: Rules<Omit<RemoveOptions, keyof CallOptions>> = {
 };
 
 const attachedKeysMax = 10;
-/** Number of decisive keys that the write guards. A transaction has at most 128 conditions, and a lock up to 64 names. */
-const decisiveMax = 56;
 /** Number of keys that are read from a queue. Any amount of younger data may lie below its name. */
 const queueMax = 10_000;
-const attemptsMax = 5;
 
 export function conflictOf(name: string, now: string): ConclaveError {
   return new ConclaveError({ code: 'conflict', message: `${name} ${now}, so nothing was changed: list it again`, outcome: 'not-applied' });
@@ -96,51 +86,37 @@ export async function removeHolder(operator: Operator, removal: Removal, options
   const [name] = names;
   const { ifValue, deadlineMs, signal } = options;
   const request = { deadlineMs, signal };
-  for (let attempt = 1; ; attempt++) {
-    const holder = await removal.holderOf(token, request);
-    const owner = ownershipIn(holder.value)?.owner;
-    const { places, ...attached } = await freedWith(client, holder, request);
-    const lost = names.slice(1).find((one) => one !== name && !places.some((kv) => nameOf(kv) === one));
-    if (lost !== undefined) throw conflictOf(lost, `has no holder with the token ${token}`);
-    // No process would free the other names of an owner. Those of a process stay, because its body may still run.
-    const kept = places.filter((kv) => owner === undefined && !names.includes(nameOf(kv) as string));
-    const gone = [holder, ...places.filter((kv) => !kept.includes(kv))] as const;
-    const { revision, decisive, open, ...turns } = await removal.foresee(gone, kept, request);
-    const otherLocks = (owner === undefined ? kept : places).map((kv) => nameOf(kv) as string);
-    const keys = [turns.next, turns.blocked].map((all) => all.map((one) => [one.key, one.token, one.name]));
-    const effect = hash('sha256', JSON.stringify([holder.key, otherLocks, keys, attached]), 'base64url');
-    const result = { ...turns, ...(owner !== undefined && { owner }), otherLocks, ...attached, effect };
-    if ((ifValue ?? effect) !== effect) throw conflictOf(name, 'would now be freed with another effect than in the preview');
-    if (options.preview === true) return { revision: '0', ...result };
+  const holder = await removal.holderOf(token, request);
+  const owner = ownershipIn(holder.value)?.owner;
+  const { places, ...attached } = await freedWith(client, holder, request);
+  const lost = names.slice(1).find((one) => one !== name && !places.some((kv) => nameOf(kv) === one));
+  if (lost !== undefined) throw conflictOf(lost, `has no holder with the token ${token}`);
+  // No process would free the other names of an owner. Those of a process stay, because its body may still run.
+  const kept = places.filter((kv) => owner === undefined && !names.includes(nameOf(kv) as string));
+  const gone = [holder, ...places.filter((kv) => !kept.includes(kv))] as const;
+  const turns = await removal.foresee(gone, kept, request);
+  const otherLocks = (owner === undefined ? kept : places).map((kv) => nameOf(kv) as string);
+  const effect = hash('sha256', JSON.stringify([holder.key, otherLocks, turns.next.length > 0, attached]), 'base64url');
+  const result = { ...turns, ...(owner !== undefined && { owner }), otherLocks, ...attached, effect };
+  if ((ifValue ?? effect) !== effect) throw conflictOf(name, 'would now be freed with another effect than in the preview');
+  if (options.preview === true) return { revision: '0', ...result };
 
-    const seen = ifValue === undefined ? [] : [...kept, ...decisive].slice(0, decisiveMax);
-    const watched = ifValue === undefined ? [] : open;
-    let last = holder;
-    const plan = (now: Snapshot): Writes => {
-      last = now.keys.get(holder.key) as KeyValue;
-      if (last?.createRevision !== token) throw conflictOf(name, `no longer has the holder with the token ${token}`);
-      const hasArrival = now.keys.values().some((kv) => kv.modRevision > revision && watched.some((start) => kv.key.startsWith(start)));
-      if (hasArrival || seen.some((kv) => now.keys.get(kv.key)?.modRevision !== kv.modRevision)) throw conflictOf(name, 'keeps changing');
-      return new Map(gone.map(({ key }) => [key, undefined]));
-    };
-    const guarded = [...watched.map((start) => (start.endsWith('/') ? prefix(start) : start)), holder.key];
-    const guardedKeys = seen.map(({ key }) => key);
-    // The names that the holder keeps are recorded as unchanged.
-    const attempted = [
-      ...gone.map(({ key, value }) => ({ key, old: value, value: null, hidden: null })),
-      ...kept.map(({ key }) => ({ key, old: '', value: '', hidden: null })),
-    ];
-    const swap = { targets: [...guarded, ...guardedKeys], guarded, kept: [holder.key, ...guardedKeys], plan };
-    try {
-      const changed = await recordedChange(operator, { ...swap, subject: name, scope, action, attempted }, options);
-      // A call that still waits revokes its own lease. A lease without keys blocks nobody, so it may also be left to expire.
-      if (ownershipIn(last.value)?.isHeld === true) await client.lease.revoke(last.lease, request).catch(() => undefined);
-      return { ...changed, ...result };
-    } catch (error) {
-      // The next attempt finds out whether the change of the queue has changed the effect.
-      if (!isConclaveError(error, 'conflict') || error.outcome !== 'not-applied' || attempt === attemptsMax) throw error;
-    }
-  }
+  let last = holder;
+  const plan = (now: Snapshot): Writes => {
+    last = now.keys.get(holder.key) as KeyValue;
+    if (last?.createRevision !== token) throw conflictOf(name, `no longer has the holder with the token ${token}`);
+    return new Map(gone.map(({ key }) => [key, undefined]));
+  };
+  // The names that the holder keeps are recorded as unchanged.
+  const attempted = [
+    ...gone.map(({ key, value }) => ({ key, old: value, value: null, hidden: null })),
+    ...kept.map(({ key }) => ({ key, old: '', value: '', hidden: null })),
+  ];
+  const change = { targets: [holder.key], kept: [holder.key], plan, subject: name, scope, action, attempted };
+  const changed = await recordedChange(operator, change, options);
+  // A call that still waits revokes its own lease. A lease without keys blocks nobody, so it may also be left to expire.
+  if (ownershipIn(last.value)?.isHeld === true) await client.lease.revoke(last.lease, request).catch(() => undefined);
+  return { ...changed, ...result };
 }
 
 /** Returns the removal of the holder of a lock, or of a leader. @param describe - adds to the description of a key */
@@ -200,8 +176,6 @@ async function foresee(
 
   const next = new Map<bigint, NamedContender>();
   const blocked = new Map<bigint, NamedContender>();
-  const decisive: KeyValue[] = [];
-  const open: string[] = [];
   for (const place of [...gone, ...kept]) {
     const name = nameOf(place) as string;
     const before = await read(name);
@@ -209,19 +183,14 @@ async function foresee(
     const turns = turnsIn(name, after);
     const held = turnsIn(name, before) - (before.length - after.length);
     const behind = after[turns];
-    // A waiter that stays behind also holds up all that arrive later.
-    if (behind === undefined) open.push(`${name}/`);
-    else decisive.unshift(behind);
     if (behind !== undefined && kept.includes(place) && nameOf(behind) === name)
       blocked.set(behind.createRevision, { ...describe(behind), name });
-    decisive.push(...after.slice(0, turns));
     for (const kv of after.slice(held, turns).filter((one) => nameOf(one) === name && !next.has(one.createRevision))) {
       const wait = isReader(kv) ? undefined : await waitOf([kv, ...(await placesOf(client, kv, request)).places]);
       (wait === undefined ? next : blocked).getOrInsert(kv.createRevision, { ...describe(kv), name: wait?.queue ?? name });
-      if (wait !== undefined) decisive.unshift(...(await read(wait.queue)).filter(({ key }) => key === wait.wakes[0]?.keys));
     }
   }
-  return { holder: describe(holder), next: [...next.values()], blocked: [...blocked.values()], revision, decisive, open };
+  return { holder: describe(holder), next: [...next.values()], blocked: [...blocked.values()] };
 }
 
 /** Finds the keys of the other names of a lock as `places`. `contenders` also has those of other calls on its lease, and `others` all. */

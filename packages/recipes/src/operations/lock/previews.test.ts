@@ -1,7 +1,7 @@
 import { campaign, lock } from '@conclave/recipes';
 import { readLock, semaphore, writeLock } from '@conclave/recipes/kit';
 import { type HolderRemoved, operations } from '@conclave/recipes/operations';
-import type { Client, Middleware } from '@conclave/sdk';
+import type { Client } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
 
@@ -101,10 +101,7 @@ test('refuses to release a name from a waiter that still needs another', async (
   await expect(it.store.run(it.ops.locks.release('a', { token }))).rejects.toThrow('its first waiter also needs b');
 });
 
-test.each([
-  ['the other reader leaves', 'conflict'],
-  ['another writer arrives', 'released'],
-])('if %s just before the write of a confirmed release, the result is: %s', async (event, expected) => {
+test('refuses a confirmed release that would let a waiter in, if its preview had none', async () => {
   await using it = await start(1);
   const finish = Promise.withResolvers<void>();
   await it.join((caller, hang) => readLock(caller, 'a', hang));
@@ -112,25 +109,29 @@ test.each([
   await it.join((caller, hang) => lock(caller, 'a', hang));
   const token = (await it.store.run(it.ops.locks.list())).locks[0]?.holder?.token ?? '';
   const { effect } = await it.store.run(it.ops.locks.release('a', { token, preview: true }));
-  let write: (() => void) | undefined;
-  let transactions = 0;
-  // The first transaction reads the keys, and the second one writes.
-  const holdBack: Middleware = ({ method }, next) => {
-    if (/txn/i.test(method) && ++transactions === 2) write = next;
-    else next();
-  };
-  const operator = operations(await it.store.client({ log: false, middleware: [holdBack] }));
-  const result = operator.locks.release('a', { token, ifValue: effect }).then(
-    () => 'released',
-    ({ code }) => code,
-  );
+  finish.resolve();
   await it.store.advance(100);
-  expect(write).toBeDefined();
-  if (event === 'the other reader leaves') finish.resolve();
-  else await it.join((caller, hang) => lock(caller, 'a', hang));
-  await it.store.advance(100);
-  write?.();
-  expect(await it.store.run(result)).toBe(expected);
+  await expect(it.store.run(it.ops.locks.release('a', { token, ifValue: effect }))).rejects.toMatchObject({ code: 'conflict' });
   await it.store.advance(1_000);
   expect(it.served).toEqual(['caller-0']);
+});
+
+test.each(['locks', 'semaphores'] as const)('%s.release frees a hung holder while its waiters come and go', async (area) => {
+  await using it = await start(1);
+  const take = (caller: Client, body: () => Promise<void>) =>
+    area === 'locks' ? lock(caller, 'a', { timeoutMs: 700 }, body) : semaphore(caller, 'a', { limit: 3 }, body);
+  await it.join(take);
+  const { locks } = await it.store.run(it.ops.locks.list());
+  const { semaphores } = await it.store.run(it.ops.semaphores.list());
+  const token = (locks[0]?.holder ?? semaphores[0]?.holders[0])?.token ?? '';
+  let isBusy = true;
+  for (let count = 0; count < 7; count++)
+    await it.join(async (caller) => {
+      const work = (): Promise<void> => new Promise((resolve) => caller.runtime.timer(5, resolve));
+      while (isBusy) await take(caller, work).catch(ignore);
+    });
+  const { effect } = await it.store.run(it.ops[area].release('a', { token, preview: true }));
+  await it.store.advance(1_000);
+  const released = it.store.run(it.ops[area].release('a', { token, ifValue: effect })).finally(() => (isBusy = false));
+  await expect(released).resolves.toMatchObject({ holder: { token } });
 });

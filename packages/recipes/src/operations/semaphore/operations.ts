@@ -178,16 +178,12 @@ function permitRemoval(client: Namespace, name: string): Removal {
         const first = all.findIndex(waits);
         return first < 0 ? [] : all.slice(first);
       };
-      const after = kvs.filter(({ key }) => key !== holder.key);
-      const waiting = waitingIn(after);
+      const waiting = waitingIn(kvs.filter(({ key }) => key !== holder.key));
       const admitted = waitingIn(kvs).filter((kv) => !waiterIn(kv).isHeld && !waiting.includes(kv));
       return {
         holder: contenderOf(holder, 'semaphore'),
         next: admitted.map((kv) => ({ ...contenderOf(kv, 'semaphore'), name })),
         blocked: [],
-        revision,
-        decisive: [...(stored ? [stored] : []), ...after.slice(0, after.length - waiting.length + 1).reverse()],
-        open: waiting.length === 0 ? [limit, `${queue}/`] : [limit],
       };
     },
   };
