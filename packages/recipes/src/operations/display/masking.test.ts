@@ -26,6 +26,13 @@ test.each([
   expect(withoutSecrets({ code: 'conflict', message }).message).toBe(shown);
 });
 
+test('keeps a query in a name or an id, which the dashboard sends back, and hides its token in a key', () => {
+  const name = 'https://shop/items?pageToken=2';
+  const named = { name, id: name, command: `conclave locks release '${name}'` };
+  expect(withoutSecrets(named)).toEqual(named);
+  expect(withoutSecrets({ key: 'instances/http://a?token=hunter2' })).toEqual({ key: 'instances/http://a?token=***' });
+});
+
 test('hides the password of a URL that is a name, also where a key has escaped it', async () => {
   await using c = await cluster({ size: 1 });
   const client = await c.client();

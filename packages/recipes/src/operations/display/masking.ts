@@ -20,7 +20,7 @@ interface Sides<Value> {
 const mask = '(secret)';
 /** Fields with data of the application, within which names such as `password` count. */
 const dataFields = new Set(['value', 'metadata', 'variants']);
-/** Fields that identify something, such as the lock `token:42`. They lose only the password and the tokens of a URL. */
+/** Fields that identify something, such as the lock `token:42`. They lose only the password of a URL. */
 const nameField = /^(names?|ids?|keys?|subject|path|project|service|command|lock|participant|prefix|blockedBy)$/;
 
 /**
@@ -39,7 +39,9 @@ export function withoutSecrets<Result>(result: Result): Result {
 
 /** @param owner - name of the enclosing flag, which counts for its values */
 function inResult(part: unknown, field: string, owner: readonly string[]): unknown {
-  if (typeof part === 'string') return nameField.test(field) ? withoutTokens(withoutPassword(part)) : inText(part);
+  // The key of an instance ends with its address, whose tokens the operations hide only in its id.
+  if (typeof part === 'string' && field === 'key') return withoutTokens(withoutPassword(part));
+  if (typeof part === 'string') return nameField.test(field) ? withoutPassword(part) : inText(part);
   if (Array.isArray(part)) return part.map((one) => inResult(one, field, owner));
   if (typeof part !== 'object' || part === null || Object.getPrototypeOf(part) !== Object.prototype) return part;
   const { kind, key, definition, hidden, action, old } = part as Fields;
