@@ -100,6 +100,14 @@ interface Call {
   readonly waiting: AbortSignal;
 }
 
+/** Calls for one id, which run one at a time. */
+interface Turn {
+  readonly gate: Gate;
+  calls: number;
+  /** State in which the latest call has left the item, and the number of adds that were made before it began. Unset without an item. */
+  left?: { readonly state: QueueAdded['state']; readonly adds: number } | undefined;
+}
+
 /** Transaction that changes one item. */
 interface Write {
   /** `follow` stores the replacement of a running item. Only it and a creation can still apply after `remove` has found nothing to delete. */
@@ -141,7 +149,8 @@ export class SharedStore implements ItemStore {
   readonly #counting = new Gate(1);
   readonly #noConsumer: Overdue;
   /** Orders the calls that name an item, by its id. */
-  readonly #turns = new Map<string, { readonly gate: Gate; calls: number }>();
+  readonly #turns = new Map<string, Turn>();
+  #adds = 0;
   /** Writes with an unknown outcome, by their markers. */
   readonly #unknownWrites = new Map<string, Pick<Write, 'kind' | 'id'>>();
   /** Read that is not sent yet, with the keys of the values that it looks for. */
@@ -164,13 +173,26 @@ export class SharedStore implements ItemStore {
     return this.#call('adding to', options, (call) => {
       const add = (): Promise<QueueAdded['state']> => this.#gate.pass(() => this.#add(addition, call), call.waiting);
       // No other call can name a generated id before this one has returned it.
-      return addition.entry.id === addition.unique ? add() : this.#inTurn(addition.entry.id, call, add);
+      if (addition.entry.id === addition.unique) return add();
+      const number = ++this.#adds;
+      return this.#inTurn(addition.entry.id, call, async (turn) => {
+        // The item has existed during this call, so a burst of duplicates needs no requests of its own.
+        if (!addition.replace && turn.left !== undefined && number <= turn.left.adds) return turn.left.state;
+        turn.left = undefined;
+        const adds = this.#adds;
+        const state = await add();
+        turn.left = { state: state ?? 'waiting', adds };
+        return state;
+      });
     });
   }
 
   remove(removal: Removal, options: RequestOptions): Promise<QueueRemoved['state']> {
     return this.#call('removing from', options, (call) =>
-      this.#inTurn(removal.id, call, () => this.#gate.pass(() => this.#remove(removal, call), call.waiting)),
+      this.#inTurn(removal.id, call, (turn) => {
+        turn.left = undefined;
+        return this.#gate.pass(() => this.#remove(removal, call), call.waiting);
+      }),
     );
   }
 
@@ -210,11 +232,11 @@ export class SharedStore implements ItemStore {
     }
   }
 
-  async #inTurn<T>(id: string, { waiting }: Call, work: () => Promise<T>): Promise<T> {
+  async #inTurn<T>(id: string, { waiting }: Call, work: (turn: Turn) => Promise<T>): Promise<T> {
     const turn = this.#turns.getOrInsertComputed(id, () => ({ gate: new Gate(1), calls: 0 }));
     turn.calls++;
     try {
-      return await turn.gate.pass(work, waiting);
+      return await turn.gate.pass(() => work(turn), waiting);
     } finally {
       if (--turn.calls === 0) this.#turns.delete(id);
     }

@@ -125,6 +125,18 @@ describe('in virtual time', () => {
     });
   });
 
+  test('a burst of plain adds of one id takes no longer than a few', async () => {
+    const mails = await open();
+    const timeOf = async (count: number): Promise<number> => {
+      const startedAt = client.runtime.monotonic();
+      await c.run(Promise.all(Array.from({ length: count }, () => mails.add(1, { id: 'reindex' }))));
+      return client.runtime.monotonic() - startedAt;
+    };
+    await timeOf(1);
+    const oneMs = await timeOf(1);
+    expect(await timeOf(30)).toBeLessThan(5 * oneMs);
+  });
+
   test('an add does not wait for the calls for another id', async () => {
     const mails = await open();
     const ended: string[] = [];
