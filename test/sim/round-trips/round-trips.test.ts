@@ -28,6 +28,8 @@ async function expectTable(path: string, lines: readonly string[]): Promise<void
 }
 
 let measured: Promise<string[]> | undefined;
+/** The first test that needs the counts runs more than 300 scenes. */
+const allScenes = { timeout: 900_000 };
 
 async function measureAll(): Promise<string[]> {
   const lines = [];
@@ -40,12 +42,12 @@ async function measureAll(): Promise<string[]> {
   return lines;
 }
 
-test('every call takes the round trips and writes that table.md says', async () => {
+test('every call takes the round trips and writes that table.md says', allScenes, async () => {
   measured ??= measureAll();
   await expectTable(tablePath, await measured);
 });
 
-test('the figures in performance.md are those of the table', async () => {
+test('the figures in performance.md are those of the table', allScenes, async () => {
   measured ??= measureAll();
   const all = await measured;
   const shown = linesIn(pagePath).map((line) => all[rows.findIndex(({ start }) => line.startsWith(start))] ?? `no such row: ${line}`);
