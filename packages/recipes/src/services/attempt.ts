@@ -125,7 +125,7 @@ async function isAt({ host, ip, port }: ConnectFailure, instance: Place): Promis
   if (ip === instance.host || (host ?? ip) === undefined) return true;
   // A client with a DNS cache of its own sends its request to the IP address.
   if (host !== undefined && host !== ip) return host === instance.host;
-  // The name of an instance that has stopped may be gone too.
+  // The name of an instance that has stopped may be gone too. A request for an IP address may then have been meant for any server.
   const found = await dns.lookup(instance.host, { all: true }).catch(() => undefined);
-  return found?.some(({ address }) => address === ip) ?? true;
+  return found?.some(({ address }) => address === ip) ?? host === undefined;
 }
