@@ -35,6 +35,9 @@ import { type Policy, PolicyCall } from './policy-call.ts';
  * Whatever the policy handles, a write is sent again only after the outcome `not-applied`, and a fallback replaces only the result of
  * `get` and `list`. `deadlineMs` limits the wait for the first attempt, and then each attempt. `signal` ends the whole call.
  *
+ * A retry that sleeps keeps the process alive until it wakes, unless you use its `dangerouslyUnref()`. An aggressive timeout throws
+ * cockatiel's own error, which `isRetryable` does not know, so a retry or a circuit breaker that uses it ignores that error.
+ *
  * @throws ConclaveError `invalid-argument`. Calls of the view also reject with `unavailable` for an open circuit, `too-many-requests` for a
  * full bulkhead, `deadline-exceeded` for a timeout, and `refused` for any other error of the policy, which is then the `cause`
  * @example
