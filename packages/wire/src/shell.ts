@@ -22,15 +22,15 @@ export function checkingPipes(line: string, subject: string): { readonly line: s
 
 /**
  * Returns whether a pipe stands where its failure can make the line succeed: after `!`, in a condition, before `&& exit 1`, or
- * before a test of `$?`. Skips `$(…)`, which is used for its output.
+ * before a use of `$?` other than in `echo` or `exit`. Skips `$(…)`, which is used for its output.
  */
 export function hasPipeInCondition(line: string): boolean {
   let bare = line.replace(/\\\n/g, '').replace(/\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\{[^}]*\}|[<>][&|]|&>|(?<!\S)#.*?$/gms, '_');
   while (/\$\([^()]*\)/.test(bare)) bare = bare.replace(/\$\([^()]*\)/g, '_');
   const afterPipe = /(?<!\|)\|(?!\|)(.*)/s.exec(bare)?.[1];
-  const failsOnSuccess = /&&\s*(?:[{(][^})]*?(?<!\|\|\s*))?\b(?:exit [1-9]|false\b)/;
-  const testsExitCode = /(?:\[|\btest|\bcase|\(\()[^;&|]*\$\?|=\$\?.*(?:\[|\btest\b|\bcase\b|\(\()/s;
-  if (afterPipe !== undefined && (failsOnSuccess.test(afterPipe) || testsExitCode.test(line))) return true;
+  const failsOnSuccess = /&&\s*(?:[{(][^})]*?|\S*\/)?\b(?:exit [1-9]|false\b)/;
+  const usesExitCode = /(?<!exit "?|\becho [^;&|\n]*)\$\?/;
+  if (afterPipe !== undefined && (failsOnSuccess.test(afterPipe) || usesExitCode.test(line))) return true;
   /** Open groups, conditions and negations, innermost last. */
   const open: string[] = [];
   let isCommandNext = true;

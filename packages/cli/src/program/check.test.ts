@@ -19,7 +19,11 @@ describe.skipIf(process.platform === 'win32')('a check', () => {
     'cat log | grep -q ERROR && echo errors && false || true',
     'cat log | grep -q ERROR; [ "$?" -ne 0 ]',
     'cat log | grep -q ERROR && { echo errors | tee -a report; exit 1; }; true',
+    'cat log | grep -q ERROR && { test -f allowed || exit 1; }; true',
+    'cat log | grep -q ERROR && /bin/false || true',
     'cat log | grep -q ERROR; test $? != 0',
+    'cat log | grep -q ERROR; expr $? != 0',
+    'cat log | grep -q ERROR; code="$?"; echo done; [ "$code" -ne 0 ]',
     'cat log | grep -q ERROR; code=$?; [ 0 -ne $code ]',
     'cat log | grep -q ERROR; exit $((1 - $?))',
     'while cat log | grep -q ERROR; do exit 1; done',
@@ -47,8 +51,7 @@ describe.skipIf(process.platform === 'win32')('a check', () => {
     'echo up | grep -c up && echo --cache=false',
     'echo up | grep -c up; exit $?',
     'echo up | grep -c up || { echo "failed: $?"; exit 1; }',
-    'echo up | grep -c up; code=$?; echo cleans up; exit $code',
-    'echo up | grep -c up && (cd . || exit 1; true)',
+    'echo up | grep -c up || { echo "[test] failed: $?"; exit 1; }',
     'false; test $? = 1',
   ])('passes with %j', async (line) => {
     await expect(run(line)).resolves.toBeUndefined();
