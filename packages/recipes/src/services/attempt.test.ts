@@ -178,6 +178,8 @@ test.for<[string, object, boolean]>([
   ['localhost:80', refused('10.0.0.4', 80), false],
   ['Cart:80', { code: 'ENOTFOUND', hostname: 'cart' }, true],
   ['cart:80', { code: 'ENOTFOUND', hostname: 'mail' }, false],
+  ['localhost:80', { code: 'UND_ERR_CONNECT_TIMEOUT', hostname: '127.0.0.1' }, true],
+  ['localhost:80', { code: 'UND_ERR_CONNECT_TIMEOUT', hostname: '127.0.0.4' }, false],
   ['unix:/run/cart.sock', refused('/run/cart.sock'), true],
   ['dns:///10.0.0.1:80', unavailable('ECONNREFUSED 10.0.0.1:80'), true],
   ['[::1]:80', unavailable('ECONNREFUSED ::1:80'), true],

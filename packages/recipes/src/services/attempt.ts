@@ -8,6 +8,7 @@ import { subscribe } from 'node:diagnostics_channel';
 import { promises as dns } from 'node:dns';
 import type { ClientRequest } from 'node:http';
 import type { ClientHttp2Stream } from 'node:http2';
+import { isIP } from 'node:net';
 import { hostOf, type Place, placeOf } from './address.ts';
 import { type ConnectFailure, connectFailuresIn } from './outcome.ts';
 
@@ -122,10 +123,10 @@ function isOrigin(origin: string, instance: Place): boolean {
 /** Returns false if anything that is known of a failed connection points to another server. */
 async function isAt({ host, ip, port }: ConnectFailure, instance: Place): Promise<boolean> {
   if (port !== undefined && port !== (instance.port ?? port)) return false;
-  if (ip === instance.host || (host ?? ip) === undefined) return true;
+  if (ip === instance.host || host === instance.host || (host ?? ip) === undefined) return true;
   // A client with a DNS cache of its own sends its request to the IP address.
-  if (host !== undefined && host !== ip) return host === instance.host;
+  if (host !== undefined && isIP(host) === 0) return false;
   // The name of an instance that has stopped may be gone too. A request for an IP address may then have been meant for any server.
   const found = await dns.lookup(instance.host, { all: true }).catch(() => undefined);
-  return found?.some(({ address }) => address === ip) ?? host === undefined;
+  return found?.some(({ address }) => address === (ip ?? host)) ?? host === undefined;
 }
