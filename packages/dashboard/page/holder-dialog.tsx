@@ -20,7 +20,7 @@ interface HolderDialogProps {
 /** Pause between two previews. */
 const previewMs = 1_000;
 
-/** Confirms the removal of a holder, and shows its present effect. The store refuses the change if the effect is another by then. */
+/** Confirms the removal of a holder, and shows its present effect. The removal is refused if the preview's `effect` is another by then. */
 export function HolderDialog({ action, name, token, title, verb, done, nameOf, children }: HolderDialogProps) {
   /** Other names of the holder that the person has chosen to release too. */
   const [also, setAlso] = useState<readonly string[]>([]);

@@ -275,7 +275,7 @@ function Release({ lock: { name, holding }, holder }: { lock: LockRow; holder: C
     >
       <p>
         This takes the lock from {nameOf(holder)}, with the token {holder.token}.
-        <Detail>If the holder or the effect is no longer the one shown here, nothing happens.</Detail>
+        <Detail>If the holder has changed, or would lose something else, nothing happens. Another waiter may be next by then.</Detail>
       </p>
       <Notice tone="warning">The holder may keep working, so two processes could work at once. This cannot be undone.</Notice>
     </HolderDialog>
