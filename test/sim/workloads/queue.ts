@@ -140,9 +140,17 @@ export class QueueCheck implements RecipeCheck {
     await this.#world.sleep(5_000);
     await Promise.all(Array.from({ length: 2 * maxItems }, () => this.#add(process, work)));
     for (let waitedMs = 0; (await work.counts().catch(() => undefined))?.waiting !== 0; waitedMs += 500) {
+      if (waitedMs > 45_000 && (await this.#isFull(process.client))) return;
       if (waitedMs > 45_000) return this.#report('queue-stuck', 'the consumers leave the items of a burst waiting');
       await this.#world.sleep(500);
     }
+  }
+
+  /** Returns whether a member exceeds its quota, as the markers of a burst can make it. `finish` then checks that the queue drains. */
+  async #isFull(client: Client): Promise<boolean> {
+    const { members, plan } = this.#world;
+    const statuses = await Promise.allSettled(members.map((member) => client.maintenance.at(member.name).status()));
+    return statuses.some((status, at) => status.status === 'fulfilled' && status.value.dbSizeBytes > (plan.quotas[at] ?? Infinity));
   }
 
   async finish(client: Client): Promise<void> {
