@@ -1,4 +1,4 @@
-// `npm run bench -- requests`: times what a service pays in each request, and prints the table of docs/reference/performance.md.
+// `npm run bench -- requests`: times what a service pays in each request, and prints the rows for docs/reference/performance.md.
 // `--rows flags` runs only the flags beside their peers, and `--rows others` only the rest.
 import { join } from 'node:path';
 import { median, medianRatio } from '../figures.ts';
