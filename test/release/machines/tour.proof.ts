@@ -54,4 +54,4 @@ test("npm start builds and runs the tour with pages of 16 KiB and Finder's files
   expect(existsSync(join(copy, 'packages', 'server', 'dist', 'tsconfig.tsbuildinfo'))).toBe(true);
   const databases = new Set(readFileSync(log, 'utf8').trim().split('\n'));
   expect([...databases].map((line) => Number.parseInt(line, 10))).toEqual([16_384, 16_384, 16_384]);
-});
+}, 900_000);

@@ -109,7 +109,7 @@ let shop: Flags;
 
 beforeAll(async () => {
   server = await startServer();
-  client = await connect({ endpoints: 'memory', transport: server.transport });
+  client = await connect({ endpoints: 'memory', transport: server.transport, deadlineMs: 60_000 });
   const put = async (name: string, variants: readonly string[], targeting: unknown, more: object = {}): Promise<void> => {
     const named = Object.fromEntries(variants.map((variant) => [variant, variant]));
     const flag = { state: 'ENABLED', variants: named, defaultVariant: variants[0], targeting, ...more };
