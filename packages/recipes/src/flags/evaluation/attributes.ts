@@ -54,6 +54,12 @@ export function plainOf(given: unknown): unknown {
   return typeof json === 'string' ? json : given;
 }
 
+/** Returns the value that `<` and `>` see. As text, a bigint or a decimal object for 9 would be more than one for 10. */
+export function amountOf(given: unknown): unknown {
+  const plain = plainOf(given);
+  return plain !== given && typeof plain === 'string' && /^-?\d+(\.\d+)?(e[+-]\d+)?$/.test(plain) ? Number(plain) : plain;
+}
+
 function needsConversion(item: unknown): boolean {
   return typeof item === 'object' || typeof item === 'bigint';
 }

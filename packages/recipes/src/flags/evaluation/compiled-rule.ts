@@ -4,7 +4,7 @@ import { Constants, defaultMethods, LogicEngine, splitPath } from 'json-logic-en
 import { isObject } from '../../core/json-text.ts';
 import type { FlagContext } from '../definition/flag-definition.ts';
 import { isConstantList, type Operation } from '../definition/rule.ts';
-import { checkedMember, givenAt, idTextOf, memberOf, plainOf } from './attributes.ts';
+import { amountOf, checkedMember, givenAt, idTextOf, memberOf, plainOf } from './attributes.ts';
 import { isShared } from './evaluators.ts';
 import { operationFault } from './faults.ts';
 import { affixTest, joined, type Operator, type Subject, split, twoParts, versionTest } from './operators.ts';
@@ -15,9 +15,11 @@ export { Subject } from './operators.ts';
 /**
  * Place within a rule. `logic` is the rule itself, and what only {@link logical} operators enclose. `item` is within an operator that gives
  * its inner rule other data than the context, such as `some`. The result at an `id` goes to the hash of `fractional`, and that at an
- * `id-part` is joined into such an id. An `amount` is compared by its size. Any other place is a `value`.
+ * `id-part` is joined into such an id. Any other place is a `value`.
  */
-type Scope = 'logic' | 'value' | 'item' | 'id' | 'id-part' | 'amount';
+type Scope = 'logic' | 'value' | 'item' | 'id' | 'id-part';
+
+type Conversion = (given: unknown) => unknown;
 
 /** The members of the engine's state that an operator needs while it is compiled. */
 interface Building {
@@ -45,10 +47,9 @@ const chains: ReadonlySet<string> = new Set(['pipe', 'try']);
 /** Names of an item, and of the two values of `reduce`, for which the engine has shortcuts with results of their own. */
 const wholeItems: ReadonlySet<unknown> = new Set(['', 'accumulator', 'current']);
 /** Converts an attribute for its place. An id stays as it was passed, so that it keeps its bucket. */
-const conversions: Readonly<Record<Scope, (given: unknown) => unknown>> = {
-  // As text, 0n would be true, and 9n would be more than 10n.
+const conversions: Readonly<Record<Scope, Conversion>> = {
+  // As text, 0n would be true.
   logic: (given) => (typeof given === 'bigint' ? given : plainOf(given)),
-  amount: (given) => (typeof given === 'bigint' ? Number(given) : plainOf(given)),
   value: plainOf,
   item: plainOf,
   id: (given) => given,
@@ -134,7 +135,7 @@ export class CompiledRule {
   }
 
   /** Returns a part of the rule for the engine, with calls of prepared functions in place of the operations that have one. */
-  #prepared(part: unknown, scope: Scope): unknown {
+  #prepared(part: unknown, scope: Scope, convert = conversions[scope]): unknown {
     if (Array.isArray(part)) {
       if (!isConstantList(part)) return part.map((inner) => this.#prepared(inner, scope === 'id' ? 'value' : scope));
       return part.length < longList ? part : this.#call(() => part, [], true);
@@ -156,7 +157,9 @@ export class CompiledRule {
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
     this.#operations.push([operator, args]);
     this.#fault ||= operationFault([operator, args]);
-    return this.#preparedOperation(operator, given, scope) ?? { [operator]: this.#preparedArguments(operator, given, scope) };
+    const own = operator === 'var' ? this.#preparedVariable(given, scope, convert) : this.#preparedOperation(operator, given, scope);
+    const prepared = own ?? { [operator]: this.#preparedArguments(operator, given, scope) };
+    return operator === 'val' ? this.#converted(prepared, convert) : prepared;
   }
 
   /** Returns undefined for an operation that is left to the engine. */
@@ -197,8 +200,6 @@ export class CompiledRule {
         const values = setsByList.getOrInsertComputed(second, () => new Set(second));
         return this.#call((item) => values.has(item[0]), this.#preparedArguments(operator, [first], scope), true);
       }
-      case 'var':
-        return this.#preparedVariable(given, scope);
       case 'missing':
         this.#noteReads(args, scope);
         if (!args.includes('$flagd.timestamp')) return undefined;
@@ -212,8 +213,6 @@ export class CompiledRule {
       case 'missing_some':
         return this.#noteReads(Array.isArray(second) ? second : [undefined], scope);
       case 'val':
-        this.#noteReads([undefined], scope);
-        return this.#converted({ val: this.#preparedArguments(operator, given, scope) }, scope);
       case 'exists':
         return this.#noteReads([undefined], scope);
       default:
@@ -224,7 +223,7 @@ export class CompiledRule {
   }
 
   /** Returns undefined for a whole item of an iterator, which was converted with its list. */
-  #preparedVariable(given: unknown, scope: Scope): object | undefined {
+  #preparedVariable(given: unknown, scope: Scope, convert: Conversion): object | undefined {
     const args: readonly unknown[] = Array.isArray(given) ? given : [given];
     const [name] = args;
     if (scope !== 'item' && name === '$flagd.flagKey') return this.#read(() => subjectOf().name);
@@ -237,10 +236,9 @@ export class CompiledRule {
     // In some places, the engine takes the name 0 for the whole context.
     if (!isPlainName(name, scope) || args.length > 2 || given === 0) {
       this.#noteReads([name], scope);
-      return this.#converted({ var: prepared }, scope);
+      return this.#converted({ var: prepared }, convert);
     }
     const path = splitPath(String(name));
-    const convert = conversions[scope];
     const fallback = Array.isArray(prepared) ? prepared[1] : null;
     const read = (context: unknown): unknown => convert(givenAt(context, path));
     // The engine's interpreter returns false, 0 or '' if a path meets that value on its way.
@@ -259,8 +257,7 @@ export class CompiledRule {
   }
 
   /** Returns an operation that converts an attribute that the engine has read. */
-  #converted(operation: object, scope: Scope): object {
-    const convert = conversions[scope];
+  #converted(operation: object, convert: Conversion): object {
     return this.#call((given) => convert(Object(given[0])[wholeContext] ?? given[0]), [operation], true);
   }
 
@@ -292,7 +289,8 @@ export class CompiledRule {
 
   #preparedArguments(operator: string, given: unknown, outer: Scope): unknown {
     const count = Array.isArray(given) ? given.length : 1;
-    const preparedAt = (part: unknown, at = 0): unknown => this.#prepared(part, scopeOfArgument(operator, outer, { at, count }));
+    const convert = /^[<>]=?$/.test(operator) ? amountOf : undefined;
+    const preparedAt = (part: unknown, at = 0): unknown => this.#prepared(part, scopeOfArgument(operator, outer, { at, count }), convert);
     if (operator === 'preserve') return given;
     if (operator === 'eachKey' && isObject(given))
       return Object.fromEntries(Object.entries(given).map(([name, part]) => [name, preparedAt(part)]));
@@ -340,9 +338,8 @@ function sync<Fn extends object>(fn: Fn): Fn {
 function scopeOfArgument(operator: string, outer: Scope, { at, count }: { readonly at: number; readonly count: number }): Scope {
   if (outer === 'item' || (at === 1 && iterators.has(operator)) || (at > 0 && chains.has(operator))) return 'item';
   if (operator === 'fractional') return at === 0 ? 'id' : 'value';
-  if (/^[<>]=?$/.test(operator)) return 'amount';
   if (outer === 'logic') return logical.has(operator) ? outer : 'value';
-  if (outer === 'value' || outer === 'amount') return 'value';
+  if (outer === 'value') return 'value';
   if (operator === 'cat') return 'id-part';
   const isLast = at === count - 1;
   const isResult =
