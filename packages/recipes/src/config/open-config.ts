@@ -37,8 +37,10 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    * Schema of zod, valibot, arktype or any other library that follows the Standard Schema specification. Validates all layers
    * together. If it is asynchronous, later changes wait for its result.
    * A path that it does not know causes a warning. In the layers `shared` and `environment` it is ignored, also by a strict schema.
-   * `config` rejects for a path in `env` or `secretFiles` that the JSON Schema lacks, and for a name in `file` that differs only in case,
-   * `_` or `-` from one that no layer sets. With arktype, the names within values are checked only with `'+': 'delete'`.
+   * `config` rejects for a path in `env` or `secretFiles` that the JSON Schema lacks. Without a JSON Schema, it rejects if the value is
+   * dropped, and the path resembles one that neither option names. It also rejects for a name in `file` that differs only in case, `_` or
+   * `-` from one that no layer sets, unless the schema preprocesses the whole object.
+   * With arktype, the names within values are checked only with `'+': 'delete'`.
    */
   readonly schema: Schema;
   /** Values of the lowest layer. Default: none, so that only the defaults of the schema apply. */

@@ -84,6 +84,8 @@ export class SchemaValidator<T> {
   readonly #marked = new Map<string, readonly string[]>();
   /** Paths in the options `secret` and `env` that the schema does not have. */
   readonly #unknownOptions: RefusedSetting[] = [];
+  /** Paths of variables and secret files that resemble one which neither option names, by their text. */
+  readonly #suspects = new Set<string>();
   /** Content of the secret files that is in use. */
   mounted: readonly Setting[];
 
@@ -191,11 +193,14 @@ export class SchemaValidator<T> {
       const unknown = found[at];
       if (unknown === undefined || (!unknown.isCertain && unknown.meant === undefined)) continue;
       const reason = `${setting === undefined ? 'the option secret names it, but ' : ''}${reasonOf(unknown)}`;
-      // Without a JSON Schema, the name may belong to an alternative that a stored value selects.
       if (setting !== undefined && unknown.isDescribed) refused.push({ path, reason, setting });
       // Each validation finds the unknown paths that have a value.
       else if (setting?.value === undefined) this.#unknownOptions.push({ path, reason, setting });
-      if (setting === undefined && unknown.meant !== undefined) this.#declared.push(path.with(unknown.path.length - 1, unknown.meant));
+      if (unknown.meant === undefined) continue;
+      const meant = path.with(unknown.path.length - 1, unknown.meant);
+      if (setting === undefined) this.#declared.push(meant);
+      // Without a JSON Schema, the name may belong to an alternative that a stored value selects, so each validation decides.
+      else if (unknown.isCertain && !named.some((one) => one.setting && areRelated(one.path, meant))) this.#suspects.add(textOf(path));
     }
     if (refused.length > 0) throw invalidArgument(`correct the paths in the options env and secretFiles: ${sentenceOf(refused)}`);
   }
@@ -216,7 +221,13 @@ export class SchemaValidator<T> {
               setting,
             };
           const path = setting.path.length > unknown.path.length ? setting.path : unknown.path;
-          return { path, reason: reasonOf(unknown), setting, isMisspelt: setting.layer === 'file' && isMisspelt(unknown, settings) };
+          const isSuspect = (setting.layer === 'env' || setting.layer === 'secret-file') && this.#suspects.has(textOf(setting.path));
+          return {
+            path,
+            reason: reasonOf(unknown),
+            setting,
+            isMisspelt: setting.layer === 'file' ? isMisspelt(unknown, settings) : isSuspect,
+          };
         }),
     );
   }

@@ -202,10 +202,17 @@ describe('a path that the schema does not have', () => {
       });
   });
 
-  test('only warns of a path in env without a JSON Schema', async () => {
+  test('without a JSON Schema, a misspelt path in env or secretFiles refuses the start once it has a value', async () => {
+    vi.stubEnv('SET', 'hunter2');
     const bare = { '~standard': { version: 1, vendor: 'test', validate: schema['~standard'].validate } } as StandardSchemaV1;
-    await using settings = await config(store, 'cart', { schema: bare, env: { UNSET: 'db.hots' } });
-    expect(issuesOf(settings)).toEqual([['env', 'db.hots']]);
+    const base = { schema: bare, defaults: { db: { host: 'localhost', password: 'development' } } };
+    for (const options of [{ env: { SET: 'db.pasword' } }, { secretFiles: { 'db.pasword': fileWith('db', 'hunter2') } }])
+      await expect(config(store, 'cart', { ...base, ...options })).rejects.toMatchObject({
+        code: 'invalid-value',
+        message: expect.stringMatching(/^(?!.*hunter2).*db\.pasword .*did you mean "password"/),
+      });
+    await using settings = await config(store, 'cart', { ...base, env: { UNSET: 'db.pasword' } });
+    expect(issuesOf(settings)).toEqual([['env', 'db.pasword']]);
   });
 
   describe.each<[string, (given: z.ZodType) => StandardSchemaV1]>([
@@ -233,6 +240,9 @@ describe('a path that the schema does not have', () => {
       await store.put(`${own}/redis.mode`, 'cluster');
       await using settings = await config(store, 'cart', { schema: wrap(z.object({ redis })), env: { SET: 'redis.hosts' } });
       expect(settings.value).toEqual({ redis: { mode: 'cluster', hosts: 'a' } });
+      const env = { SET: 'redis.hosts', UNSET: 'redis.host' };
+      await using other = await config(store, 'mail', { schema: wrap(z.object({ redis })), env });
+      expect(other.value).toEqual({ redis: { mode: 'single' } });
     });
 
     test('env may name a path of an alternative that the store selects', async () => {
