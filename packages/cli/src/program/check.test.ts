@@ -28,7 +28,7 @@ describe.skipIf(process.platform === 'win32')('a check', () => {
     'cat log | grep -q ERROR; exit $((1 - $?))',
     'while cat log | grep -q ERROR; do exit 1; done',
   ])('is refused if a failure in its pipe would let it pass: %j', (line) => {
-    expect(() => new Check(line, process.env)).toThrow(/has a pipe after ! or in a condition/);
+    expect(() => new Check(line, process.env)).toThrow(/has a pipe after !, in a condition/);
   });
 
   test.each([

@@ -99,8 +99,8 @@ function assertRunnable(line: string, env: NodeJS.ProcessEnv): void {
   if (hasPipeInCondition(line))
     throw new Failure(
       'usage',
-      '--check has a pipe after ! or in a condition, so it could pass although a program of that pipe has failed',
-      `Let the last program decide, as in: cat app.log | awk '/ERROR/ { found = 1 } END { exit found }'`,
+      '--check has a pipe after !, in a condition, or before exit 1 or $?, so it could pass although a program of that pipe has failed',
+      `Let the last program decide, as in: cat app.log | awk '/ERROR/ { found = 1 } END { exit found }'. Move a line that is safe into a script.`,
     );
   // Only the shell knows the meaning of any other first word, such as one with a variable.
   const [, plain, quoted] = /^\s*(?:([\w@%+:,./-]+)|'([^']+)')(?=$|[\s;|&])(?!\s*\()/.exec(line) ?? [];
