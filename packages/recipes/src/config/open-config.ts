@@ -38,8 +38,8 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    * together. If it is asynchronous, later changes wait for its result.
    * A path that it does not know causes a warning. In the layers `shared` and `environment` it is ignored, also by a strict schema.
    * `config` rejects for a path in `env` or `secretFiles` that the JSON Schema lacks. Without a JSON Schema, it rejects if the value is
-   * dropped, and the path resembles one that neither option names. It also rejects for a name in `file` that differs only in case, `_` or
-   * `-` from one that no layer sets, unless the schema preprocesses the whole object.
+   * dropped, and the path looks like a typing error for one that neither option names. It also rejects for a name in `file` that differs
+   * only in case, `_` or `-` from one that no layer sets. A schema that preprocesses the whole object may only get a warning for these.
    * With arktype, the names within values are checked only with `'+': 'delete'`.
    */
   readonly schema: Schema;

@@ -84,7 +84,7 @@ export class SchemaValidator<T> {
   readonly #marked = new Map<string, readonly string[]>();
   /** Paths in the options `secret` and `env` that the schema does not have. */
   readonly #unknownOptions: RefusedSetting[] = [];
-  /** Paths of variables and secret files that resemble one which neither option names, by their text. */
+  /** Paths of variables and secret files that look like a typing error for one that neither option names, by their text. */
   readonly #suspects = new Set<string>();
   /** Content of the secret files that is in use. */
   mounted: readonly Setting[];
@@ -200,7 +200,7 @@ export class SchemaValidator<T> {
       const meant = path.with(unknown.path.length - 1, unknown.meant);
       if (setting === undefined) this.#declared.push(meant);
       // Without a JSON Schema, the name may belong to an alternative that a stored value selects, so each validation decides.
-      else if (unknown.isCertain && !named.some((one) => one.setting && areRelated(one.path, meant))) this.#suspects.add(textOf(path));
+      else if (isTypingError(unknown) && !named.some((one) => one.setting && areRelated(one.path, meant))) this.#suspects.add(textOf(path));
     }
     if (refused.length > 0) throw invalidArgument(`correct the paths in the options env and secretFiles: ${sentenceOf(refused)}`);
   }
@@ -221,13 +221,14 @@ export class SchemaValidator<T> {
               setting,
             };
           const path = setting.path.length > unknown.path.length ? setting.path : unknown.path;
-          const isSuspect = (setting.layer === 'env' || setting.layer === 'secret-file') && this.#suspects.has(textOf(setting.path));
-          return {
-            path,
-            reason: reasonOf(unknown),
-            setting,
-            isMisspelt: setting.layer === 'file' ? isMisspelt(unknown, settings) : isSuspect,
-          };
+          if ((setting.layer === 'env' || setting.layer === 'secret-file') && this.#suspects.has(textOf(setting.path)))
+            return {
+              path,
+              reason: `${reasonOf(unknown)} If a union has both names, list both in the option env`,
+              setting,
+              isMisspelt: true,
+            };
+          return { path, reason: reasonOf(unknown), setting, isMisspelt: setting.layer === 'file' && isMisspelt(unknown, settings) };
         }),
     );
   }
@@ -311,6 +312,12 @@ function isMisspelt({ path, meant, isRead }: UnknownPath, settings: readonly Set
   const lettersOf = (name = ''): string => name.toLowerCase().replaceAll(/[-_]/g, '');
   if (isRead || meant === undefined || lettersOf(meant) !== lettersOf(path.at(-1))) return false;
   return !settings.some((setting) => hasPath(setting, path.with(-1, meant)));
+}
+
+/** Leaves out longer forms and synonyms, such as `hosts` or `endpoints` for `host`, which the alternatives of a union often have. */
+function isTypingError({ path, meant = '', isRead }: UnknownPath): boolean {
+  const name = path.at(-1) ?? '';
+  return !isRead && name[0]?.toLowerCase() === meant[0]?.toLowerCase() && !name.startsWith(meant) && !meant.startsWith(name);
 }
 
 function reasonOf({ path, meant }: UnknownPath): string {

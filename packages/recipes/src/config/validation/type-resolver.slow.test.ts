@@ -159,6 +159,10 @@ test('an error does not repeat a text of the file that the schema quotes', async
   await expect(config(store, 'cart', { schema, file: fileWith('quoted.yaml', 'token: hunter2\n') })).rejects.toThrow(/: got …$/);
 });
 
+function withoutJsonSchema(given: z.ZodType): StandardSchemaV1 {
+  return { '~standard': { version: 1, vendor: 'test', validate: given['~standard'].validate } };
+}
+
 describe('a path that the schema does not have', () => {
   const schema = z.object({
     http: z.object({ timeoutMs: z.number().default(1_000) }).prefault({}),
@@ -204,20 +208,21 @@ describe('a path that the schema does not have', () => {
 
   test('without a JSON Schema, a misspelt path in env or secretFiles refuses the start once it has a value', async () => {
     vi.stubEnv('SET', 'hunter2');
-    const bare = { '~standard': { version: 1, vendor: 'test', validate: schema['~standard'].validate } } as StandardSchemaV1;
-    const base = { schema: bare, defaults: { db: { host: 'localhost', password: 'development' } } };
+    const base = { schema: withoutJsonSchema(schema), defaults: { db: { host: 'localhost', password: 'development' } } };
     for (const options of [{ env: { SET: 'db.pasword' } }, { secretFiles: { 'db.pasword': fileWith('db', 'hunter2') } }])
       await expect(config(store, 'cart', { ...base, ...options })).rejects.toMatchObject({
         code: 'invalid-value',
         message: expect.stringMatching(/^(?!.*hunter2).*db\.pasword .*did you mean "password"/),
       });
+    const single = withoutJsonSchema(z.object({ db: z.object({ password: z.string().default('development') }) }));
+    await expect(config(store, 'cart', { schema: single, env: { SET: 'db.pasword' } })).rejects.toThrow(/did you mean/);
     await using settings = await config(store, 'cart', { ...base, env: { UNSET: 'db.pasword' } });
     expect(issuesOf(settings)).toEqual([['env', 'db.pasword']]);
   });
 
   describe.each<[string, (given: z.ZodType) => StandardSchemaV1]>([
     ['with a JSON Schema', (given) => given],
-    ['without one', (given) => ({ '~standard': { version: 1, vendor: 'test', validate: given['~standard'].validate } })],
+    ['without one', withoutJsonSchema],
   ])('%s', (_, wrap) => {
     test('env may name the paths of all alternatives of a union, and a name that is read before the schema', async () => {
       vi.stubEnv('SET', 'a');
@@ -240,9 +245,18 @@ describe('a path that the schema does not have', () => {
       await store.put(`${own}/redis.mode`, 'cluster');
       await using settings = await config(store, 'cart', { schema: wrap(z.object({ redis })), env: { SET: 'redis.hosts' } });
       expect(settings.value).toEqual({ redis: { mode: 'cluster', hosts: 'a' } });
-      const env = { SET: 'redis.hosts', UNSET: 'redis.host' };
-      await using other = await config(store, 'mail', { schema: wrap(z.object({ redis })), env });
-      expect(other.value).toEqual({ redis: { mode: 'single' } });
+    });
+
+    test.each<[string, string, Record<string, string>]>([
+      ['host', 'hosts', {}],
+      ['endpoints', 'host', {}],
+      ['url', 'uri', { UNSET: 'redis.url' }],
+    ])('the alternative with %s may be in use while a variable sets %s of another', async (used, other, more) => {
+      vi.stubEnv('SET', 'a');
+      const first = z.object({ mode: z.literal('one').default('one'), [used]: z.string().default('localhost') });
+      const redis = z.union([first, z.object({ mode: z.literal('other'), [other]: z.string() })]);
+      await using settings = await config(store, 'cart', { schema: wrap(z.object({ redis })), env: { SET: `redis.${other}`, ...more } });
+      expect(settings.value).toEqual({ redis: { mode: 'one', [used]: 'localhost' } });
     });
 
     test('env may name a path of an alternative that the store selects', async () => {
