@@ -146,6 +146,20 @@ test('reports a loss from the time in which its view had failed', async () => {
   await expect(c.run(gate.wait({ timeoutMs: 10_000 }))).rejects.toMatchObject(failure('participant-lost', '"b"'));
 });
 
+test('no longer counts a participant once a wait has reported its loss', async () => {
+  // Some of these runs deliver the second loss in one turn with the response to the withdrawal.
+  for (let pauseMs = 0; pauseMs <= 40; pauseMs++) {
+    await using c = await cluster({ size: 1, delayMs: [10, 10] });
+    const [a, b, d] = [await party(c, 'a', 3), await party(c, 'b', 3), await party(c, 'd', 3)];
+    const ended = a.gate.wait().catch(({ message }: Error) => a.gate.state.joined + (message.match(/"[bd]"/g)?.length ?? 0));
+    await c.until(() => a.gate.state.waiting === 1);
+    void b.gate.close();
+    await c.advance(pauseMs);
+    void d.gate.close();
+    expect(await c.run(ended), `joined and reported participants, after ${pauseMs} ms`).toBe(3);
+  }
+});
+
 test('accepts a participant while one with another number of parties is being refused', async () => {
   await using c = await cluster({ size: 1 });
   const a = await party(c, 'a');

@@ -124,9 +124,7 @@ export class Membership {
     if (this.#lifetime.isClosing || this.#place.signal.aborted) throw this.#place.signal.reason ?? this.#closed('cancelled');
     if (options.signal?.aborted === true)
       throw recipeError('cancelled', `waiting for ${this.#subject} was cancelled`, options.signal.reason);
-    // Drops the losses that were noted in this turn and have a replacement.
-    if (this.#lost.length > 0) this.#resilientView.notify();
-    if (this.#lost.length > 0) throw this.#takeLost();
+    if (this.#hasLosses()) throw this.#takeLost();
     this.#waiting = this.#pass(options);
     try {
       await this.#waiting;
@@ -172,7 +170,7 @@ export class Membership {
       signal.throwIfAborted();
       if (!(await this.#orLeave(this.#withdraw()))) return;
       // A loss counts as reported only here, because a wait that was let through does not report it.
-      throw isConclaveError(error, 'participant-lost') && this.#lost.length > 0 ? this.#takeLost() : error;
+      throw isConclaveError(error, 'participant-lost') && this.#hasLosses() ? this.#takeLost() : error;
     }
   }
 
@@ -283,6 +281,12 @@ export class Membership {
 
   #issues(): readonly string[] {
     return this.#lost.length === 0 ? [] : [participantLost(this.#subject, this.#lost).message];
+  }
+
+  /** First applies the changes of this turn, so that `state` agrees with a loss, and one with a replacement is dropped. */
+  #hasLosses(): boolean {
+    if (this.#lost.length > 0) this.#resilientView.notify();
+    return this.#lost.length > 0;
   }
 
   #takeLost(): ConclaveError {
