@@ -1,6 +1,6 @@
 import { isConclaveError, isRetryable, type Lease, type Namespace, type Session } from '@conclave/sdk';
 import { onAbort, sleep } from '@conclave/sdk/internal';
-import { leaveMs, Presence, type PresenceKeys, retryMsOf, waitBriefly, warnOfStart } from './presence.ts';
+import { leaveMsOf, Presence, type PresenceKeys, retryMsOf, waitBriefly, warnOfStart } from './presence.ts';
 
 /** Leases of each client, by their TTL. */
 const leases = new WeakMap<Namespace, Map<number, SharedLease>>();
@@ -12,7 +12,7 @@ const tagCounts = new WeakMap<Namespace, number>();
 /**
  * Lets the marks of a client use the leases of a session, which saves them a lease. The session must never be handed over, and no
  * other user may attach keys to it. Returns a function to call before the session closes. It moves the marks away, and waits for
- * that for up to 250 ms.
+ * that only briefly.
  */
 export function lendToMarks(client: Namespace, session: Session): () => Promise<void> {
   const sessions = lenders.getOrInsert(client, new Set()).add(session);
@@ -62,7 +62,7 @@ export class LeasedPresence {
     shared.add(this.#presence);
   }
 
-  /** Records a clean stop. Resolves when the store has it, or after 250 ms. Idempotent. */
+  /** Records a clean stop. Resolves when the store has it, or after {@link leaveMsOf}. Idempotent. */
   stop(): Promise<void> {
     const shared = this.#shared;
     if (shared === undefined) return this.#stopped ?? Promise.resolve();
@@ -159,7 +159,7 @@ class SharedLease {
 
   async #revoke(lease: Lease | undefined): Promise<void> {
     if (lease?.state !== 'held') return;
-    await lease.revoke({ deadlineMs: leaveMs }).catch((err: unknown) => {
+    await lease.revoke({ deadlineMs: leaveMsOf(this.#client) }).catch((err: unknown) => {
       this.#client.runtime.log.warn({ err }, 'the lease for the marks of schedules could not be revoked; it will expire');
     });
   }

@@ -20,8 +20,9 @@ const retryMsMin = 500;
 const retryMsMax = 30_000;
 /** Time limit for the write of a stop. A pending request keeps the process alive. */
 const stopMs = 2_000;
-/** Time for which a recipe that closes waits for that write. */
-export const leaveMs = 250;
+/** Bounds of the time for which a recipe that closes waits for that write. A client gives its recipes 2 s to close. */
+const leaveMsMin = 250;
+const leaveMsMax = 1_500;
 
 export function presenceRootOf(kind: AbsenceKind): string {
   return `${presenceRoot}${kind}/`;
@@ -57,9 +58,14 @@ export function retryMsOf({ runtime }: Namespace, failures: number): number {
   return new Backoff(runtime, retryMsMin, retryMsMax).at(failures);
 }
 
-/** Resolves when a write has ended, or after 250 ms. */
+/** Returns the time for which a recipe that closes waits for a write. It grows with the answer time of the store. */
+export function leaveMsOf({ context }: Namespace): number {
+  return Math.min(Math.max(leaveMsMin, context.timeoutMs), leaveMsMax);
+}
+
+/** Resolves when a write has ended, or after {@link leaveMsOf}. */
 export async function waitBriefly(client: Namespace, written: Promise<unknown>): Promise<void> {
-  await within(client.runtime, leaveMs, written);
+  await within(client.runtime, leaveMsOf(client), written);
 }
 
 /** Warns of a failed write of a record. A missing permission is skipped, because older roles lack it, and the doctor says so. */

@@ -5,6 +5,7 @@ import { shards } from '@conclave/recipes/kit';
 import { type Absences, type Changed, type Diagnosis, type Operations, operations } from '@conclave/recipes/operations';
 import { type Client, type Comparison, type Operation, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
+import { captureWarnings } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 
 const recordsRoot = 'conclave/presence/1/';
@@ -538,6 +539,17 @@ describe.each([...recipes, election])('the processes of a $kind', ({ start }) =>
     }
     expect(fed.values.flatMap(remarksOf)).toEqual([]);
     expect((await s.keys()).filter((key) => !key.endsWith('/record'))).toEqual([]);
+  });
+
+  test('record their stop without a warning in a store that is far away', async () => {
+    using warnings = captureWarnings();
+    await using c = await cluster({ size: 1, delayMs: [150, 150] });
+    const client = await c.client();
+    await c.run(start(client));
+    await c.advance(3_000);
+    await c.run(client.drain().then(() => client.close()));
+    await c.advance(3_000);
+    expect(warnings.all).toEqual([]);
   });
 
   test('give nothing after they have lost their leases and come back', async () => {
