@@ -47,12 +47,16 @@ async function open(options: DashboardOptions = {}, where?: ConnectOptions) {
   const time = skippingTime();
   const own = new Proxy(root, { get: (_, name) => (name === 'runtime' ? time.runtime : bound(Reflect.get(root, name), root)) });
   const clients: Client[] = [];
+  let isFinished = false;
   const board = await dashboardWithLogin(options.token === undefined ? own : root, options, async (credentials) => {
     const client = await connect({ ...base, credentials });
     clients.push(client);
+    // A slow test can end while the dashboard checks a login again.
+    if (isFinished) await client.close();
     return client;
   });
   onTestFinished(async () => {
+    isFinished = true;
     board.close();
     await Promise.all([root, ...clients].map((client) => client.close()));
     await server?.close();
